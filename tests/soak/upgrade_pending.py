@@ -47,6 +47,17 @@ def holders(node: MemberProcess) -> Holders:
     return {(each.revision, each.member, each.number) for group in found.groups for each in group.transactions}
 
 
+def is_writable(node: MemberProcess) -> bool:
+    """Write and read an unlocked key of each range, so that the node applies all earlier entries.
+
+    Until then, a replica whose leader is cut off may list a holder whose release is already in its log.
+    """
+    value = uuid4().bytes
+    with Client([node.endpoint], keyspace="orders", timeout=RETRY_TIMEOUT) as client:
+        client.txn().then(Put("b", value), Put("y", value)).commit()
+        return all(client.get(key).value == value for key in ("b", "y"))
+
+
 def hints(node: MemberProcess) -> int:
     with Client([node.endpoint], timeout=RETRY_TIMEOUT) as client:
         return client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).replica.hints
@@ -100,6 +111,7 @@ class Upgrade:
             catch(lambda: len(self.orders) >= enough, "orders are committed")  # noqa: B023
             self.cluster.partition(self.minority)
             time.sleep(0.2)  # For the releases that are on their way.
+            catch(lambda: is_writable(self.majority[0]), "the majority leads all groups")
             if found := holders(self.majority[0]):
                 for node in self.majority:
                     node.kill()

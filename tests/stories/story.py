@@ -58,13 +58,13 @@ class Story(Stage):
         self._tell(self.nodes[n], ev.TransferLeadership(token, to))
         return token
 
-    def change(self, n: NodeId, *voters: NodeId | str) -> Token:
+    def change(self, n: NodeId, *voters: NodeId | str, base: Members | None = None) -> Token:
         """Ask the node for this configuration: voters, then the word `learning` and the learners."""
         split = voters.index("learning") if "learning" in voters else len(voters)
         ids = [number for number in voters if isinstance(number, int)]
         members = Members(tuple(ids[:split]), tuple(ids[split:]))
         token = self._token(n, f"wants {words(members)}")
-        self._tell(self.nodes[n], ev.ChangeMembers(token, members))
+        self._tell(self.nodes[n], ev.ChangeMembers(token, members, base))
         return token
 
     def tell(self, n: NodeId, *happened: ev.Event) -> None:

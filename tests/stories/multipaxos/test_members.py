@@ -149,3 +149,27 @@ def test_a_learner_that_lags_is_not_promoted_by_command() -> None:
         s.settle()
     token = s.change(1, 1, 2, 3, 4)
     assert s.answer(token) == "rejected: that member does not catch up in time (n1 leads)"
+
+
+def test_a_stale_change_does_not_bring_back_a_learner_that_is_being_withdrawn() -> None:
+    """The leader has given up on a new voter, and proposed its removal. That proposal is not chosen yet."""
+    s = scene(3, spare=1)
+    s.elect(1)
+    s.crash(4)
+    s.hold("Accept")
+    addition = s.change(1, 1, 2, 3, 4)
+    for _ in range(1000):
+        s.deliver()
+        s.advance(20)
+        if s.answer(addition) is not None:
+            break
+    assert str(s.answer(addition)).startswith("rejected")
+    base = s.status(1).members
+    assert base == Members((1, 2, 3), (4,))
+
+    removal = s.change(1, 1, 2, "learning", 4, base=base)
+    s.free()
+    s.deliver()
+    s.advance(2_000)
+    assert s.status(1).members == Members((1, 2, 3))
+    assert str(s.answer(removal)).startswith("rejected")

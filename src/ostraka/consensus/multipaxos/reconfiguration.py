@@ -37,7 +37,7 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
     is_busy = role.change is not None and not gives_way(role.change, change, replica.schedule[-1][1])
     if is_busy or not proposals.is_settled(replica, role):  # A recovered value may be a configuration.
         return Why.CHANGING
-    if base is not None and normalized(base) != membership.settled(replica.schedule[-1][1]):
+    if base is not None and normalized(base) != membership.settled(newest_configuration(replica, role)):
         return Why.CHANGED
     promoted = sorted((set(change.target.voters) & set(replica.schedule[-1][1].learners)) - {replica.id})
     learners = [role.progress[node] for node in promoted]
@@ -48,6 +48,15 @@ def start_change(replica: Replica, role: Leader, change: MembershipChange, base:
         return Why.BEHIND
     accept_change(replica, role, change)
     return None
+
+
+def newest_configuration(replica: Replica, role: Leader) -> Members:
+    """Return the configuration that this leader has proposed, or else the last chosen one.
+
+    A change that is given up ends before the removal of its learners is chosen.
+    """
+    proposed = (proposal.value.members for proposal in role.open.values())
+    return next((members for members in proposed if members is not None), replica.schedule[-1][1])
 
 
 def is_known(replica: Replica, role: Leader, first: Slot) -> bool:

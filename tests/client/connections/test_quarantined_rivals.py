@@ -77,7 +77,7 @@ def test_a_client_returns_to_a_data_node_only_after_its_quarantine(cluster):
     cluster.run("keyspace", "create", "orders", "--sharded", "--groups=3")
     client = cluster.client(member, data_node, keyspace="orders")
     client.put("a", "1")
-    reads = data_node.server.member.tally("/etcdserverpb.KV/Range").handled
+    reads = data_node.server.member.stats_of("/etcdserverpb.KV/Range").handled
 
     def reads_at_data_node():
         before = reads[Status.OK]

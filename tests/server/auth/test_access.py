@@ -168,8 +168,8 @@ def test_calls_with_a_new_token_succeed_at_a_member_that_lags(world):
     left = world.stream(WATCH, token="wrong.1")
     left.call.cancel()
     world.settle()
-    tally = world.member.tally(WATCH)
-    assert (tally.started, sum(tally.handled)) == (2, 1), "the open stream and the cancelled one"
+    stats = world.member.stats_of(WATCH)
+    assert (stats.started, sum(stats.handled)) == (2, 1), "the open stream and the cancelled one"
 
 
 def test_a_read_that_waits_is_checked_by_the_state_that_it_reads(world):

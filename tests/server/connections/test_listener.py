@@ -197,8 +197,8 @@ async def test_a_slow_reader_gets_limited_memory():
         [protocol] = port.listener.grpc
         ask = etcd.RangeRequest(key=b"k", serializable=True)
         outcomes = [client.send(RANGE, ask) for _ in range(300)]
-        tally = port.world.member.tally(RANGE)
-        await port.until(lambda: tally.started == 300 or not protocol.is_reading)
+        stats = port.world.member.stats_of(RANGE)
+        await port.until(lambda: stats.started == 300 or not protocol.is_reading)
         connection = protocol.connection
         held = sum(map(len, connection.out)) + sum(stream.unsent for stream in connection.streams.values())
         assert held <= 2 << 20, f"{held} bytes wait for a client that does not read"
@@ -317,11 +317,11 @@ async def test_a_paused_transport_pauses_its_connection():
         await client.answered(client.send(STATUS, etcd.StatusRequest()))
         [protocol] = port.listener.grpc
         protocol.pause_writing()
-        tally = port.world.member.tally(STATUS)
+        stats = port.world.member.stats_of(STATUS)
         outcomes = client.send(STATUS, etcd.StatusRequest())
         for _ in range(50):
             await asyncio.sleep(0)
-        assert tally.started == 1
+        assert stats.started == 1
         protocol.resume_writing()
         await client.answered(outcomes)
 
@@ -512,7 +512,7 @@ async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(size)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)
-        tally = port.world.member.tally(RANGE)
+        stats = port.world.member.stats_of(RANGE)
         slow = [await port.grpc() for _ in range(most // size // each + 4)]
         outcomes = [client.send(RANGE, ask) for client in slow for _ in range(each)]
         protocols = port.listener.grpc
@@ -520,7 +520,7 @@ async def test_all_slow_readers_share_limited_memory(size, each, monkeypatch):
         await asyncio.sleep(0.3)  # Some clients are paused, because they don't read.
         held = sum(protocol.unread_bytes for protocol in protocols)
         assert held <= most + (1 << 20), f"{held} bytes wait for clients that do not read"
-        assert tally.handled[Status.RESOURCE_EXHAUSTED] > 0 or sum(tally.handled) < len(outcomes)
+        assert stats.handled[Status.RESOURCE_EXHAUSTED] > 0 or sum(stats.handled) < len(outcomes)
         for client, number in zip(slow, range(len(slow)), strict=True):
             for outcome in outcomes[number * each : (number + 1) * each]:
                 await client.answered(outcome)

@@ -84,11 +84,11 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
             with monkeypatch.context() as patch:
                 if calls is UNARY_CALLS:
                     # Also in the compiled build, where `patch` would skip the test.
-                    member.tallies[path].now = Mock(side_effect=AttributeError)
+                    member.method_stats[path].now = Mock(side_effect=AttributeError)
                 else:
                     patch.setattr(member, "_packer", None)
                 assert await status_of(path, fields, metadata) == Status.INTERNAL, path
-            member.tallies[path].now = member.host.clock.now
+            member.method_stats[path].now = member.host.clock.now
             assert member.internal_errors.count > before, path
             assert f"internal error in {path}: AttributeError" in caplog.text
         assert not await status_of(PUT, KEY, {})

@@ -86,10 +86,10 @@ def test_each_call_is_counted_once_wherever_it_is_refused(metadata, has_users):
     if has_users:
         enable(world)
     for path in METHODS:
-        tally = world.member.tally(path)
-        before = tally.started
+        stats = world.member.stats_of(path)
+        before = stats.started
         assert world.finish(world.call(path, b"\xff", **metadata)).status, path
-        assert tally.started == sum(tally.handled) == before + 1, path
+        assert stats.started == sum(stats.handled) == before + 1, path
 
 
 @pytest.mark.parametrize("fields", [{}, {"range_end": b"z"}], ids=str)

@@ -205,7 +205,7 @@ def test_a_cancelled_stream_gets_no_reply() -> None:
     world.deliver()
     world.settle()
     assert not stream.heard and not world.server.closed
-    assert world.member.tallies[KEEP_ALIVE].handled[Status.CANCELLED] == 1
+    assert world.member.method_stats[KEEP_ALIVE].handled[Status.CANCELLED] == 1
 
 
 def test_streams_end_with_the_member_or_with_the_leader_that_they_require() -> None:

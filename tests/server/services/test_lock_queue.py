@@ -332,7 +332,7 @@ def test_an_observer_gets_each_leader_and_each_value() -> None:
     stream.call.cancel()
     world.deliver()
     world.do(c.DeleteRange(b"e/3"))
-    assert world.member.tallies[OBSERVE].handled[Status.CANCELLED] == 2
+    assert world.member.method_stats[OBSERVE].handled[Status.CANCELLED] == 2
 
 
 def test_an_observer_notices_a_new_leader_in_one_transaction() -> None:

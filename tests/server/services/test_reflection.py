@@ -128,7 +128,7 @@ def test_each_request_has_its_response(version):
     questions.call.half_close()
     questions.world.deliver()
     assert questions.ended and questions.outcome.status == 0
-    assert questions.world.member.tallies[questions.method.path].handled[0] == 1
+    assert questions.world.member.method_stats[questions.method.path].handled[0] == 1
 
 
 def test_an_invalid_request_ends_the_stream():

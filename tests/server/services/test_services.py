@@ -289,8 +289,8 @@ def test_calls_are_counted_by_method_and_outcome():
     world.decided(PUT, SET)
     world.decided(PUT, SET)
     world.refused(PUT, etcd.PutRequest())
-    tally = world.member.tallies[PUT]
-    assert (tally.started, tally.handled[Status.OK], tally.handled[Status.INVALID_ARGUMENT]) == (3, 2, 1)
+    stats = world.member.method_stats[PUT]
+    assert (stats.started, stats.handled[Status.OK], stats.handled[Status.INVALID_ARGUMENT]) == (3, 2, 1)
 
 
 @pytest.mark.medium

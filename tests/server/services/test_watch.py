@@ -301,7 +301,7 @@ def test_the_end_of_a_stream_ends_its_watches(world):
     assert world.watch.watchers.count == 1
     put(world, b"k", b"v")
     assert other.taken() == ["0 at 2 | k=v 2"]
-    assert world.member.tally(PATH).handled[Status.CANCELLED] == 1
+    assert world.member.stats_of(PATH).handled[Status.CANCELLED] == 1
 
 
 def test_a_client_may_close_its_sending_side(world):

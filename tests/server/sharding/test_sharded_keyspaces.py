@@ -584,15 +584,15 @@ def test_large_commits_on_streams_wait_for_other_large_requests(world, monkeypat
         return etcd.RunRequest(commit={"request": b"%d" % number * 16, "writes": [write]})
 
     streams = [world.stream(RUN, large_commit(number), **ORDERS) for number in range(4)]
-    tally = world.member.tally(COMMIT)
-    assert tally.started == 1
+    stats = world.member.stats_of(COMMIT)
+    assert stats.started == 1
     streams[0].call.cancel()
     streams[1].call.cancel()
     world.deliver()
     world.clock.turn()
-    assert tally.started == 2, "the third one begins, since the first two are canceled"
+    assert stats.started == 2, "the third one begins, since the first two are canceled"
     small = world.stream(RUN, etcd.RunRequest(commit={"request": b"s" * 16, "writes": [{"key": b"s"}]}), **ORDERS)
-    assert tally.started == 3, "small ones don't wait"
+    assert stats.started == 3, "small ones don't wait"
     for _ in range(2):
         world.settle()
     assert all(stream.heard[0].commit.header.revision for stream in (*streams[2:], small))

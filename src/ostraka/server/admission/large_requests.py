@@ -124,4 +124,4 @@ class LargeRequests(Gate):
         return own >= MAX_WAITING_BYTES or self._all_waiting_bytes >= 2 * MAX_WAITING_BYTES
 
     def _deny(self, call: ServerCall, reason: str) -> None:
-        Rpc(self._member, self._member.tally(call.path), call, 0).refuse_for_shortage(reason)
+        Rpc(self._member, self._member.stats_of(call.path), call, 0).refuse_for_shortage(reason)

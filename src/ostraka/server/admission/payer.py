@@ -34,7 +34,7 @@ class CallPayer(Payer):
         rpc = self._rpc
         rpc.cost += rpc.member.host.scheduler.finish(rpc.flow, began) + applied
         if applied:
-            rpc.flow.account.charge(applied, rpc.tally.now())
+            rpc.flow.account.charge(applied, rpc.stats.now())
 
     def take_turn(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
         rpc = self._rpc
@@ -44,7 +44,7 @@ class CallPayer(Payer):
             scheduler.run_uncapped(rpc.flow, work)
             return
         if self.only_reads and is_long and self.timeout is not None and self.timeout.stop_timeout():
-            self.timeout.start_timeout(rpc.tally.now())  # Other callers or a cap may slow it, but it makes progress.
+            self.timeout.start_timeout(rpc.stats.now())  # Other callers or a cap may slow it, but it makes progress.
         scheduler.run(rpc.flow, work, rpc.cost)
 
     def wait_for_slot(self, lacks_memory: bool) -> Steps[None]:

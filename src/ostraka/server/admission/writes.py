@@ -105,7 +105,7 @@ class WriteWindow(Gate):
         """Called when a write has its result, also if its caller has gone."""
         if rpc.sent is not None:
             if rpc.is_applied:
-                self.transit.applied(rpc.sent, rpc.tally.now())
+                self.transit.applied(rpc.sent, rpc.stats.now())
             else:
                 self.transit.failed(rpc.sent)
         if rpc.call.over:

@@ -91,7 +91,7 @@ def describe(line: Line, rpc: Rpc, reply: bytes | None, result: Any) -> list[Lin
 
     A call that only reads has no line, and a batch of signed commands has several.
     """
-    path = rpc.tally.path
+    path = rpc.stats.path
     if path == SIGNED_EXECUTE and isinstance(rpc.request, tuple):
         return _describe_signed(line, rpc, rpc.request[0], reply)
     if path == SIGNED_CHECKPOINT and reply == b"":  # The caller has got nothing, and must ask again.

@@ -94,7 +94,7 @@ class AuditLog:
 
     def begin(self, rpc: Rpc) -> None:
         """Follow a new call, if its method is listed. Its user is found now, since the call may end the token."""
-        if rpc.tally.path not in LISTED:
+        if rpc.stats.path not in LISTED:
             return
         call, access = rpc.call, self._access
         if not (access.backup_token and access.is_own_backup(call.head)):
@@ -143,7 +143,7 @@ class AuditLog:
             # This node may have learned of a new token.
             if not user and self._access.enabled and rpc.request is not None:
                 user = self._proven_user(call, error)
-            path = rpc.tally.path
+            path = rpc.stats.path
             line = self._line_of(call.head, path, LISTED[path], user, rpc.flow.address)
             if reply is not None:
                 line.outcome = EXECUTED

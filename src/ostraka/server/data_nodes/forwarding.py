@@ -108,7 +108,7 @@ class Forwarder:
             self._upstreams[key] = _Upstream(
                 self._member, self._network, target, call, lambda: self._upstreams.pop(key)
             )
-        return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key], request)
+        return _Relay(Rpc(self._member, self._member.stats_of(call.path), call, 0), self._upstreams[key], request)
 
 
 def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
@@ -264,7 +264,7 @@ class _Relay:
         self.outgoing.half_close()
 
     def on_cancel(self) -> None:
-        self.rpc.tally.handled[Status.CANCELLED] += 1
+        self.rpc.stats.handled[Status.CANCELLED] += 1
         self.outgoing.cancel()
 
     def on_drained(self) -> None:
@@ -303,7 +303,7 @@ class _Replies:
         if rpc.call.over:
             return
         if outcome.answered or outcome.status == Status.DEADLINE_EXCEEDED:
-            rpc.tally.handled[outcome.status] += 1
+            rpc.stats.handled[outcome.status] += 1
             rpc.call.finish(outcome.status, outcome.message, _trailers_for_client(rpc, outcome))
             return
         problem = f"this node forwards to node {upstream.target:x}: {outcome.message}"

@@ -87,7 +87,7 @@ class DefaultKV(KeyspaceKV):
     def __init__(self, member: Member, reservations: Reservations) -> None:
         self._member: Final = member
         self._reservations: Final = reservations
-        self._tally: Final = member.tally("/etcdserverpb.KV/Range")
+        self._stats: Final = member.stats_of("/etcdserverpb.KV/Range")
         self._prefetcher: Final = member.host.store.prefetcher
         self._levels: Final = Levels(member)
         self._points: Final = ReadBatches(self._answer_points)
@@ -199,9 +199,9 @@ class DefaultKV(KeyspaceKV):
         if (refusal := member.access.read_refusal(call, query.key)) is not None:
             rpc.refuse(refusal)
             return
-        began = rpc.tally.now()
+        began = rpc.stats.now()
         result = member.query(query)
-        now = rpc.tally.now()
+        now = rpc.stats.now()
         member.count_ranges(now - began, type(result) is RangeDone)
         if not isinstance(result, RangeDone):
             answer(rpc, result or SERVER_STOPPED)
@@ -213,9 +213,9 @@ class DefaultKV(KeyspaceKV):
 
     def _answer_points(self, rpcs: list[Rpc], reads: list[Read]) -> None:
         """Answer point reads with the current rows of their keys."""
-        member, began = self._member, self._tally.now()
+        member, began = self._member, self._stats.now()
         current = member.query(ReadCurrent([read.key for read in reads]))
-        now = self._tally.now()
+        now = self._stats.now()
         # The rows may be fewer than the keys, if they are large.
         rows: list[bytes | None] = [] if current is None else current[1]
         member.count_ranges(now - began, True, len(rows))
@@ -245,7 +245,7 @@ class DefaultKV(KeyspaceKV):
         self, head: RequestHead, messages: Sequence[bytes], max_bytes: int, arrived: Instant
     ) -> BatchReply | None:
         """Answer point reads that arrived together, if none of them needs a check or a wait: see `BatchHandler`."""
-        member, tally = self._member, self._tally
+        member, stats = self._member, self._stats
         level = level_of(member.cluster_id, head) if head.has_options else None
         if (
             member.access.enabled
@@ -273,8 +273,8 @@ class DefaultKV(KeyspaceKV):
         sizes = [len(reply) for reply in replies]
         if len(rows) < len(keys) or sum(sizes) > max_bytes or max(sizes) > SMALL_REPLY_BYTES:
             return None
-        took = tally.now() - arrived  # Also for the reads themselves: the clock costs 1 % of a small batch.
-        tally.count_batch(len(replies), took)
+        took = stats.now() - arrived  # Also for the reads themselves: the clock costs 1 % of a small batch.
+        stats.count_batch(len(replies), took)
         member.count_ranges(took, True, len(replies))
         return BatchReply(replies, b"" if level is None else self._levels.current_trailers())
 

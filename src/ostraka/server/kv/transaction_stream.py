@@ -85,14 +85,14 @@ class RunStream:
 
     def on_half_close(self) -> None:
         """End the stream. The client sends no more requests, and all have their responses."""
-        self._rpc.tally.handled[Status.OK] += 1
+        self._rpc.stats.handled[Status.OK] += 1
         self._close()
         self.call.finish()
 
     def on_cancel(self) -> None:
         """Close the stream, since the client is gone."""
         if self in self._open_runs:
-            self._rpc.tally.handled[Status.CANCELLED] += 1
+            self._rpc.stats.handled[Status.CANCELLED] += 1
             self._close()
 
     def end(self, refusal: Refusal) -> None:

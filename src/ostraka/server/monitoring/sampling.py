@@ -96,9 +96,11 @@ class Sampler:
     def take(self, time: float, seconds: float) -> Sample:
         """The work since the last call, which was so many seconds before this time."""
         member, host = self._member, self._member.host
-        tallies = [tally for path, tally in member.tallies.items() if not path.startswith(UNCOUNTED)]
-        timed = [times for tally in tallies if tally.path not in UNTIMED for times in (tally.successes, tally.failures)]
-        before, self._calls = self._calls, sum(tally.started for tally in tallies)
+        method_stats = [stats for path, stats in member.method_stats.items() if not path.startswith(UNCOUNTED)]
+        timed = [
+            times for stats in method_stats if stats.path not in UNTIMED for times in (stats.successes, stats.failures)
+        ]
+        before, self._calls = self._calls, sum(stats.started for stats in method_stats)
         cpu, self._cpu = self._cpu, self._process_stats.cpu_seconds()
         headroom = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
         sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))

@@ -51,7 +51,7 @@ class SlowCallLog:
         return calls
 
     def _add(self, rpc: Rpc, status: int, took: Duration) -> None:
-        method = rpc.tally.path.rpartition(".")[2]
+        method = rpc.stats.path.rpartition(".")[2]
         if not method.startswith(_SERVICES):
             return
         if len(self._calls) >= MAX_LOGGED or self._logged[rpc.flow.account] >= MAX_LOGGED_PER_CALLER:
@@ -81,5 +81,5 @@ def _user_of(rpc: Rpc) -> str:
 
 def _keys_of(rpc: Rpc) -> str:
     return shown_keys(
-        named_ranges(rpc.tally.path, rpc.request), rpc.keyspace.name or getattr(rpc.request, "bucket", "")
+        named_ranges(rpc.stats.path, rpc.request), rpc.keyspace.name or getattr(rpc.request, "bucket", "")
     )

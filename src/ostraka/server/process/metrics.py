@@ -164,7 +164,8 @@ class NodeCollector(Collector):
     def _keys(self) -> Iterator[Metric]:
         activity = self.activity
         whole, streamed, transactions = [
-            self.member.tally(f"/etcdserverpb.KV/{name}").handled[Status.OK] for name in ("Range", "RangeStream", "Txn")
+            self.member.stats_of(f"/etcdserverpb.KV/{name}").handled[Status.OK]
+            for name in ("Range", "RangeStream", "Txn")
         ]
         ranges = whole + streamed
         yield _counter("etcd_mvcc_put", "Keys set here.", activity.puts)
@@ -320,12 +321,12 @@ class NodeCollector(Collector):
             "etcd_server_client_requests", "Calls begun.", labels=["type", "client_api_version"]
         )
         count = {"unary": 0, "stream": 0}
-        for path, tally in self.member.tallies.items():
+        for path, stats in self.member.method_stats.items():
             _, service, method = path.split("/")
             kind = grpc_type(path)
-            count["unary" if kind == "unary" else "stream"] += tally.started
-            started.add_metric([kind, service, method], tally.started)
-            for status, number in enumerate(tally.handled):
+            count["unary" if kind == "unary" else "stream"] += stats.started
+            started.add_metric([kind, service, method], stats.started)
+            for status, number in enumerate(stats.handled):
                 if number or status == Status.OK:  # etcd's dashboard subtracts ended calls from started ones.
                     handled.add_metric([kind, service, method, code_name(status)], number)
         for kind in sorted(count):
@@ -335,20 +336,20 @@ class NodeCollector(Collector):
     def _durations(self) -> Iterator[Metric]:
         ranges = [(["false"], [self.member.range_failures]), (["true"], [self.member.range_successes])]
         yield _histograms("etcd_server_range_duration_seconds", "Local reads.", ["success"], ranges, RANGE_BOUNDS)
-        unary = {path: tally for path, tally in self.member.tallies.items() if grpc_type(path) == "unary"}
+        unary = {path: stats for path, stats in self.member.method_stats.items() if grpc_type(path) == "unary"}
         requests = [
             ([kind, success], [times])
-            for path, tally in unary.items()
-            for success, times in (("true", tally.successes), ("false", tally.failures))
+            for path, stats in unary.items()
+            for success, times in (("true", stats.successes), ("false", stats.failures))
             if (kind := request_type(path)) and times.count
         ]
         name, labels = "etcd_server_request_duration_seconds", ["type", "success"]
         yield _histograms(name, "Durations of requests.", labels, requests, MILLISECOND_BOUNDS)
         if self.activity.is_extensive:
             calls = [
-                (["unary", *path.split("/")[1:]], [tally.successes, tally.failures])
-                for path, tally in unary.items()
-                if tally.successes.count or tally.failures.count
+                (["unary", *path.split("/")[1:]], [stats.successes, stats.failures])
+                for path, stats in unary.items()
+                if stats.successes.count or stats.failures.count
             ]
             name, labels = "grpc_server_handling_seconds", ["grpc_type", "grpc_service", "grpc_method"]
             yield _histograms(name, "Durations of unary calls.", labels, calls, OWN_BOUNDS + GRPC_BOUNDS)

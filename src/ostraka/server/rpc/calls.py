@@ -75,10 +75,10 @@ class Call(Protocol):
     def fail(self, code: int, message: str, trailers: Iterable[tuple[str, str]] = ()) -> None: ...
 
 
-class Tally:
+class MethodStats:
     """The metrics of one gRPC method: its started calls, its handled calls by status, and the durations of unary ones.
 
-    Each `Rpc` refers to the tally of its method, and takes the method's `path` and the clock's `now` from there.
+    Each `Rpc` refers to the stats of its method, and takes the method's `path` and the clock's `now` from there.
     """
 
     __slots__ = ("failures", "handled", "now", "path", "started", "successes")
@@ -115,14 +115,14 @@ class Rpc:
         "request",
         "sent",
         "size",
-        "tally",
+        "stats",
         "window",
         "writes",
     )
 
-    def __init__(self, member: Member, tally: Tally, call: ServerCall, size: int) -> None:
+    def __init__(self, member: Member, stats: MethodStats, call: ServerCall, size: int) -> None:
         self.member = member
-        self.tally = tally  # The path and the metrics of its method.
+        self.stats = stats  # The path and the metrics of its method.
         self.call = call
         self.size = size  # Bytes of the request.
         self.keyspace: ServedKeyspace = member.served.default
@@ -139,7 +139,7 @@ class Rpc:
         self.is_applied = False  # True once a write has its reply, so that `cost` is complete.
         self.flow.account.calls += 1
         self.flow.account.received += size
-        tally.started += 1
+        stats.started += 1
         if member.audit is not None:
             member.audit.begin(self)
 
@@ -179,7 +179,7 @@ class Rpc:
 
     def reply(self, message: Reply, now: Instant = 0) -> None:
         """End the call with its reply. `now`: the time, if the caller has just read the clock."""
-        call, tally, size, unread = self.call, self.tally, size_of(message), self.member.unread
+        call, stats, size, unread = self.call, self.stats, size_of(message), self.member.unread
         if self.member.audit is not None:
             self.member.audit.replied(call, message)
         if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_capacity(call, size, self.is_long_read):
@@ -189,10 +189,10 @@ class Rpc:
             if size > SMALL_REPLY_BYTES:
                 self.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
                 return
-        tally.handled[0] += 1
-        now = now or tally.now()
+        stats.handled[0] += 1
+        now = now or stats.now()
         took = now - call.started
-        tally.successes.observe(took * 1e-9)
+        stats.successes.observe(took * 1e-9)
         self.flow.account.sent += size
         if self.writes:
             self._settle(now)
@@ -209,16 +209,16 @@ class Rpc:
 
     def refuse(self, refusal: Refusal, detail: str = "", error: str = "") -> None:
         """End the call with an error: see `refuse`."""
-        now = self.tally.now()
+        now = self.stats.now()
         if self.writes:
             self._settle(now)
         self._end(refusal[0], now - self.call.started)
         self.report_refusal(refusal, self.request, error)
-        refuse(self.call, self.tally, refusal, detail, error)
+        refuse(self.call, self.stats, refusal, detail, error)
 
     def report_refusal(self, refusal: Refusal, request: Any, error: str = "") -> None:
         """See `Member.report_refusal`."""
-        self.member.report_refusal(self.call, self.tally.path, refusal, request, error)
+        self.member.report_refusal(self.call, self.stats.path, refusal, request, error)
 
     def note_result(self, result: object) -> None:
         """See `AuditLog.note_result`."""
@@ -266,7 +266,7 @@ LOGIN_DETAILS: Final = {
 """Additions to etcd's errors about users: the outcome of the request, and the next step."""
 
 
-def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: str = "") -> None:
+def refuse(call: Call, stats: MethodStats, refusal: Refusal, detail: str = "", error: str = "") -> None:
     """End the call with an error. `detail`: additional text for the trailer `ostraka-detail`.
 
     `error`: the name of a class in `ostraka.errors`, for the trailer `ostraka-error`.
@@ -278,9 +278,9 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
         detail, error = f"nothing was done: {STALL_REASON}", NotExecuted.__name__
     elif refusal == DEPARTING:
         detail, error = f"nothing was done: {DEPARTURE_REASON}", NotExecuted.__name__
-    tally.handled[refusal[0]] += 1
+    stats.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):
-        tally.failures.observe((tally.now() - call.started) * 1e-9)
+        stats.failures.observe((stats.now() - call.started) * 1e-9)
     trailers = [(name, text) for name, text in (("ostraka-detail", detail), ("ostraka-error", error)) if text]
     call.fail(*refusal, trailers)
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.node.host import Host
-from ostraka.server.rpc.calls import Tally
+from ostraka.server.rpc.calls import MethodStats
 from ostraka.transport.http2.errors import Status
 
 log = logging.getLogger("ostraka.server")
@@ -27,18 +27,18 @@ log = logging.getLogger("ostraka.server")
 class InternalErrors:
     """Reports the unexpected errors of one member's calls."""
 
-    def __init__(self, host: Host, tallies: Mapping[str, Tally]) -> None:
+    def __init__(self, host: Host, method_stats: Mapping[str, MethodStats]) -> None:
         self.count = 0
         self._host: Final = host
-        self._tallies: Final = tallies
+        self._method_stats: Final = method_stats
         self._traced: Final[set[tuple[str, type]]] = set()  # A client can repeat an error, so one traceback is enough.
 
     def report(self, path: str, error: Exception) -> None:
         """Log and count an error: see `Router.on_error`. A failed disk stops the member, whoever notices it."""
         kind = path, type(error)
         self.count += 1
-        if path in self._tallies:
-            self._tallies[path].handled[Status.INTERNAL] += 1
+        if path in self._method_stats:
+            self._method_stats[path].handled[Status.INTERNAL] += 1
         trace = None if kind in self._traced else error
         self._traced.add(kind)
         log.error("internal error in %s: %.300r; please report it with the log", path, error, exc_info=trace)

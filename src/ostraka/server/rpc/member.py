@@ -21,7 +21,7 @@ from ostraka.server.keyspaces.copies import AwaitedCopies
 from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
-from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Rpc, Tally, refusal_for_error
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, MethodStats, PendingCall, Rpc, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
@@ -142,9 +142,9 @@ class Member:
         self.buckets = buckets
         self.awaited_copies: Final = AwaitedCopies(host, group, keyspaces, buckets)
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
-        self.tallies: Final[dict[str, Tally]] = {}  # The metrics of each gRPC method, by its path.
+        self.method_stats: Final[dict[str, MethodStats]] = {}  # The metrics of each gRPC method, by its path.
         self.records: Final = Records(host.timeline.name)  # `Monitor` fills them.
-        self.internal_errors: Final = InternalErrors(host, self.tallies)
+        self.internal_errors: Final = InternalErrors(host, self.method_stats)
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()
         self.call_last: Final = call_last or host.clock.call_soon  # Runs a callback before this turn's sync.
@@ -194,9 +194,9 @@ class Member:
             self._packer = Packer(self.cluster_id, self.id, term)
         return self._packer
 
-    def tally(self, path: str) -> Tally:
+    def stats_of(self, path: str) -> MethodStats:
         """The metrics of the gRPC method with this path."""
-        return self.tallies.setdefault(path, Tally(path, self.host.clock))
+        return self.method_stats.setdefault(path, MethodStats(path, self.host.clock))
 
     @property
     def is_learner(self) -> bool:

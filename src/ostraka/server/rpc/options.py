@@ -127,8 +127,8 @@ def restore_refusal(rpc: Rpc) -> Refusal | None:
 def has_levels(rpc: Rpc) -> bool:
     """True if the call's method takes a consistency level in the call's keyspace."""
     if rpc.keyspace.name:
-        return rpc.tally.path in _LEVELED_SHARDED_METHODS
-    return rpc.tally.path in LEVELED_METHODS
+        return rpc.stats.path in _LEVELED_SHARDED_METHODS
+    return rpc.stats.path in LEVELED_METHODS
 
 
 def names_level(head: RequestHead) -> bool:

@@ -125,7 +125,7 @@ class Pipeline:
     ) -> None:
         assert path in POLICIES, f"add {path} to POLICIES in api/policies.py"
         self._member: Final = member
-        self._tally: Final = member.tally(path)
+        self._stats: Final = member.stats_of(path)
         self._guard: Final = Guard(member.access, path)
         self._handler: Final = handler
         self._find_earlier_result: Final = find_earlier_result
@@ -146,7 +146,7 @@ class Pipeline:
 
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
-        rpc = Rpc(self._member, self._tally, call, len(message))
+        rpc = Rpc(self._member, self._stats, call, len(message))
         if self._may_cause_events and self._queued and call.server in self._queued:
             answer(rpc, self._serve_after_delays(rpc, message, follows_watch=True))
         elif self._is_for_data and self._is_slowed(rpc):
@@ -158,13 +158,13 @@ class Pipeline:
 
     def open(self, call: ServerCall) -> Receiver:
         """Serve a new stream. It skips the steps 2 and 5."""
-        rpc, stream = Rpc(self._member, self._tally, call, 0), _WaitingStream(call)
+        rpc, stream = Rpc(self._member, self._stats, call, 0), _WaitingStream(call)
         answer(rpc, self._serve_after_checks(rpc, b"", stream))
         return stream.receiver or stream
 
     def serve_within(self, stream: Rpc, call: ServerCall, message: bytes) -> None:
         """Serve a request that came on a stream, which has passed step 3 for it."""
-        rpc = Rpc(self._member, self._tally, call, len(message))
+        rpc = Rpc(self._member, self._stats, call, len(message))
         rpc.keyspace = stream.keyspace
         if self._is_slowed(rpc):
             answer(rpc, self._serve_within_after_delay(rpc, message))
@@ -328,7 +328,7 @@ class Pipeline:
 
     def _continue_after_window(self, rpc: Rpc, message: bytes) -> None:
         """The only way back in the pipeline: the caller may have lost a permission while its write waited."""
-        is_within_stream = rpc.call.head.path != self._tally.path
+        is_within_stream = rpc.call.head.path != self._stats.path
         if is_within_stream:
             self._handle(rpc, message)
         else:
@@ -372,7 +372,7 @@ def port_router(member: Member, router: Router, keyspace: str) -> Router:
         """False: the call was refused."""
         head = call.head
         if refusal := port_refusal(keyspace, head.metadata.get(KEYSPACE, "")):
-            Rpc(member, member.tally(head.path), call, 0).refuse(refusal)
+            Rpc(member, member.stats_of(head.path), call, 0).refuse(refusal)
             return False
         metadata = {**head.metadata, KEYSPACE: keyspace, KEYSPACE_PORT: "true"}
         call.head = RequestHead(head.path, metadata, head.encoding, head.content_length)

@@ -76,7 +76,7 @@ class _Watcher:
 
     def on_cancel(self) -> None:
         """End the watch, since the client is gone."""
-        self._rpc.tally.handled[Status.CANCELLED] += 1
+        self._rpc.stats.handled[Status.CANCELLED] += 1
         self._health.watchers.pop(self, None)
 
     def on_drained(self) -> None:
@@ -85,7 +85,7 @@ class _Watcher:
     def stop(self) -> None:
         """Report that this member no longer serves, and end the stream."""
         self.say(_KIND.NOT_SERVING)
-        self._rpc.tally.handled[Status.OK] += 1
+        self._rpc.stats.handled[Status.OK] += 1
         self._rpc.call.finish()
         del self._health.watchers[self]
 

@@ -41,11 +41,11 @@ class _ReflectionStream:
             self._rpc.call.pause()  # The client must read before it sends more.
 
     def on_half_close(self) -> None:
-        self._rpc.tally.handled[Status.OK] += 1
+        self._rpc.stats.handled[Status.OK] += 1
         self._rpc.call.finish()
 
     def on_cancel(self) -> None:
-        self._rpc.tally.handled[Status.CANCELLED] += 1
+        self._rpc.stats.handled[Status.CANCELLED] += 1
 
     def on_drained(self) -> None:
         self._rpc.call.resume()

@@ -361,7 +361,7 @@ def coordinate(
     long read also begins again after it has waited for a slot.
     """
     access, is_current = rpc.member.access, False
-    may_wait = not rpc.writes and rpc.tally.path.startswith("/etcdserverpb.KV/")
+    may_wait = not rpc.writes and rpc.stats.path.startswith("/etcdserverpb.KV/")
     payer = CallPayer(rpc, needs() if may_wait else None)
     while True:
         must_wait = lacks_memory = False

@@ -19,7 +19,7 @@ from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
-from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
+from ostraka.server.rpc.calls import CANCELLED, MethodStats, Rpc, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Pause, Result, Steps, Wait
@@ -77,7 +77,7 @@ class Snapshots:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
-        self.tally: Final[Tally] = member.tally(_SNAPSHOT)
+        self.stats: Final[MethodStats] = member.stats_of(_SNAPSHOT)
         self.running: Final[set[_Stream]] = set()
         member.on_stop.append(self._stop)
 
@@ -191,10 +191,10 @@ class _Stream:
         if refusal is None:
             if (audit := self._snapshots.member.audit) is not None:
                 audit.replied(self._call, b"")
-            self._snapshots.tally.handled[0] += 1
+            self._snapshots.stats.handled[0] += 1
             self._call.finish(trailers=self._left_out)
         else:
-            refuse(self._call, self._snapshots.tally, refusal)
+            refuse(self._call, self._snapshots.stats, refusal)
 
     def _received(self, data: bytes) -> None:
         self._unsent.append(data)

@@ -110,7 +110,7 @@ class KeepAlives:
     def on_cancel(self) -> None:
         """Close the stream, since the client is gone."""
         if not self._ended:
-            self.rpc.tally.handled[Status.CANCELLED] += 1
+            self.rpc.stats.handled[Status.CANCELLED] += 1
             self._close()
 
     def on_drained(self) -> None:
@@ -121,7 +121,7 @@ class KeepAlives:
         """End the stream with this error. `lease`: the one whose renewal was denied."""
         if not self._ended:
             self.rpc.report_refusal(refusal, etcd.LeaseKeepAliveRequest(ID=lease) if lease else None)
-            refuse(self._call, self.rpc.tally, refusal)
+            refuse(self._call, self.rpc.stats, refusal)
             self._close()
 
     def _check(self, lease: LeaseId, is_current: bool = False) -> None:
@@ -184,7 +184,7 @@ class KeepAlives:
 
     def _finish_if_done(self) -> None:
         if self._half_closed and not self._pending and not self._ended:
-            self.rpc.tally.handled[Status.OK] += 1
+            self.rpc.stats.handled[Status.OK] += 1
             self._call.finish()
             self._close()
 

@@ -159,7 +159,7 @@ class Observer:
     def on_cancel(self) -> None:
         """Close the stream, since the client is gone."""
         if not self._ended:
-            self._service.member.tally(OBSERVE).handled[Status.CANCELLED] += 1
+            self._service.member.stats_of(OBSERVE).handled[Status.CANCELLED] += 1
             self._close()
 
     def on_drained(self) -> None:
@@ -170,7 +170,7 @@ class Observer:
         """End the stream with this error."""
         if not self._ended:
             self._rpc.report_refusal(refusal, etcd.LeaderRequest(name=self._name))
-            refuse(self.call, self._service.member.tally(OBSERVE), refusal)
+            refuse(self.call, self._service.member.stats_of(OBSERVE), refusal)
             self._close()
 
     def on_change(self, change: Change) -> None:

@@ -73,7 +73,7 @@ class LockCall:
         """Give up: the client has cancelled the call, or its deadline has passed."""
         if self in self._queue.calls:
             self._forget()
-            self._rpc.tally.handled[Status.CANCELLED] += 1
+            self._rpc.stats.handled[Status.CANCELLED] += 1
             self.waiter.cancel()
 
     def _settled(self, result: Failure | OstrakaError | None) -> None:
@@ -82,7 +82,7 @@ class LockCall:
             # The fence can't wait for these calls, since they have no timeout.
             self._rpc.refuse(TIMED_OUT, "the alarm CORRUPT was raised meanwhile: the key stays until its lease ends")
         elif result is None:
-            self._rpc.tally.handled[Status.OK] += 1
+            self._rpc.stats.handled[Status.OK] += 1
             reply, audit = self._pack(self._rpc.keyspace.packer, self.waiter), self._rpc.member.audit
             if audit is not None:
                 audit.replied(self.call, reply)

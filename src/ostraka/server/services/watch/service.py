@@ -353,7 +353,7 @@ class WatchStream:
 
     def on_cancel(self) -> None:
         """End the watches, since the client is gone."""
-        self._member.tally(self.call.head.path).handled[Status.CANCELLED] += 1
+        self._member.stats_of(self.call.head.path).handled[Status.CANCELLED] += 1
         self._close()
 
     def on_drained(self) -> None:
@@ -365,7 +365,7 @@ class WatchStream:
     def end(self, refusal: Refusal) -> None:
         """End the stream with this error."""
         if not self._ended:
-            refuse(self.call, self._member.tally(self.call.head.path), refusal)
+            refuse(self.call, self._member.stats_of(self.call.head.path), refusal)
             self._close()
 
     def _close(self) -> None:

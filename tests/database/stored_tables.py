@@ -7,13 +7,13 @@ from tests.database.dict_table import DictTable
 from tests.process.stored import stored_by
 
 
-def stored_tables(release):
-    """The group and a copy of each table, in a fixed order. Buckets have no consensus group, and are left out."""
+def stored_tables(release, buckets=False):
+    """The group and a copy of each table, in a fixed order. `buckets`: also of theirs, which no digest covers."""
     for directory in sorted(stored_by(release).rglob("table")):
         store = open_reader(directory)
         try:
             for group, prefixes in group_prefixes(store.table(GROUPS)).items():
-                for prefix in prefixes if group != BUCKETS else ():
+                for prefix in prefixes if buckets or group != BUCKETS else ():
                     yield group, DictTable(dict(store.table(prefix).scan(b"", None)))
         finally:
             store.close()

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from ostraka.buckets.state.replica_layout import REPLICA_TABLE
 from ostraka.database import commands as c
 from ostraka.database import layout
 from ostraka.database.execution.declarations import DECLARATIONS
@@ -22,6 +23,7 @@ ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "src/ostraka"
 FILE = DEFAULT_TABLE.file
 SHARDED_FILE = group_layout.SHARD_TABLE.file
+FILES = {"database": FILE, "sharding": SHARDED_FILE, "buckets": REPLICA_TABLE.file}
 
 # The ranges of 0.11.0, and each replicated row that a version up to 0.12.0 has written.
 RELEASED_DIGEST = ((b"h", b"i"), (b"l", b"{"))
@@ -97,17 +99,17 @@ def test_each_command_writes_only_declared_rows():
 # In the state machines, any bytes that begin with a letter may be a key. Their readers also have many other bytes.
 ANY_KEY = re.compile(rb"\0?[A-Za-z].*", re.DOTALL)
 SHORT_KEYS = re.compile(rb"[a-z]{1,3}( [a-z]{1,3})*|\0[a-z].*", re.DOTALL)
-SEARCHED = {"database": ANY_KEY, "sharding": ANY_KEY} | dict.fromkeys(("backup", "embed", "node", "server"), SHORT_KEYS)
+SEARCHED = dict.fromkeys(FILES, ANY_KEY) | dict.fromkeys(("backup", "embed", "node", "server"), SHORT_KEYS)
 OTHER_BYTES = {
     "backup": {b"key"},  # A bucket in etcd's files.
     "backup/etcd_file/history.py": {b"t"},  # etcd's mark of a deletion.
     "backup/recovery/salvage/store.py": {b"s"},  # The prefix of a whole table.
+    "buckets/state/data.py": {b"clocks", b"summary"},  # The names of digests.
     "database/access/users.py": {b"ed25519:", b"ed25519:[0-9a-f]{64}"},
     "database/call_journal.py": {b"save"},
     "database/cluster/consent.py": {b"late"},
     "database/execution/byzantine.py": {b"raise", b"compact"},
     "database/state.py": {b"compacted"},
-    "node/buckets.py": {b"\0actor"},  # In the table of the buckets.
     "node/snapshots/state_location.py": {b"d", b"g"},  # The prefixes of whole tables.
     "server/backup/restore.py": {b"key"},
     "sharding/groups/shard.py": {b"a"},
@@ -119,7 +121,7 @@ def test_no_other_module_spells_a_prefix(package):
     spelled = []
     for path in sorted((PACKAGE / package).rglob("*.py")):
         name, text = path.relative_to(PACKAGE).as_posix(), path.read_text()
-        if f"src/ostraka/{name}" in (FILE, SHARDED_FILE) or not re.search(r"""\bb["'](\\x?0+)?[A-Za-z]""", text):
+        if f"src/ostraka/{name}" in FILES.values() or not re.search(r"""\bb["'](\\x?0+)?[A-Za-z]""", text):
             continue
         allowed = OTHER_BYTES.get(package, set()) | OTHER_BYTES.get(name, set())
         for node in ast.walk(ast.parse(text)):
@@ -127,7 +129,7 @@ def test_no_other_module_spells_a_prefix(package):
             if is_bytes and SEARCHED[package].fullmatch(node.value) and node.value not in allowed:
                 spelled.append(f"{name}, line {node.lineno}: {node.value!r}")
     assert not spelled, (
-        f"{spelled}: declare rows in {SHARDED_FILE if package == 'sharding' else FILE}, and use their names; "
+        f"{spelled}: declare rows in {FILES.get(package, FILE)}, and use their names; "
         "list bytes that are no key in OTHER_BYTES of this test"
     )
 
@@ -140,4 +142,4 @@ def test_the_store_knows_the_declared_prefixes():
 def test_the_layouts_are_compiled():
     """Otherwise, compiled code would look up a prefix by its name at each use."""
     compiled = {f"src/ostraka/{name}" for name in (ROOT / "compiled_modules.txt").read_text().splitlines()}
-    assert {FILE, SHARDED_FILE} <= compiled
+    assert set(FILES.values()) <= compiled

@@ -5,13 +5,15 @@ from hashlib import sha256
 import msgspec
 import pytest
 
+from ostraka.buckets.state.replica_layout import REPLICA_TABLE
 from ostraka.database import layout
 from ostraka.database.cluster import catalog
 from ostraka.database.digest import StateDigest, TrackedTable
-from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.ids import BUCKETS, DEFAULT_GROUP
 from ostraka.server.tasks.replica_comparison import SHARDED_ROWS
 from ostraka.sharding.groups import group_layout
 from tests.database.stored_tables import stored_tables
+from tests.releases import RELEASES
 
 pytestmark = pytest.mark.medium
 
@@ -31,6 +33,7 @@ HASHES = {
     "a704be6d": ("fde4de3162f3bcbc", "ca84d75105f88330", "e08816197fc50d69"),
     "sqlite_format_1": ("c111dd66ff91c572", "41a9de74bcc5a50e", "ea7fa881324ebef5"),
 }
+ARCHIVES = list(dict.fromkeys([*HASHES, *RELEASES]))
 
 
 def hashes_of(release):
@@ -45,9 +48,11 @@ def hashes_of(release):
     return tuple(sha256(msgspec.msgpack.encode(part)).hexdigest()[:16] for part in (digests, catalogs, compared))
 
 
-@pytest.mark.parametrize("release", HASHES)
+@pytest.mark.parametrize("release", ARCHIVES)
 def test_the_stored_data_of_a_release_keeps_its_hashes(release):
-    assert hashes_of(release) == HASHES[release]
+    hashes = hashes_of(release)
+    assert release in HASHES, f"add the new release to HASHES: {hashes}"
+    assert hashes == HASHES[release]
 
 
 DEFAULT_SECTIONS = {
@@ -56,13 +61,13 @@ DEFAULT_SECTIONS = {
     layout.OWN_OBJECTS: layout.OWN_OBJECTS_SECTION,
 }
 SHARD_SECTIONS = {group_layout.LEDGER: group_layout.LEDGER_SECTION}
+LAYOUTS = {DEFAULT_GROUP: (layout.DEFAULT_TABLE, DEFAULT_SECTIONS), BUCKETS: (REPLICA_TABLE, {})}
 
 
-@pytest.mark.parametrize("release", HASHES)
+@pytest.mark.parametrize("release", ARCHIVES)
 def test_each_row_that_a_release_has_stored_is_declared(release):
-    for group, table in stored_tables(release):
-        declared = layout.DEFAULT_TABLE if group == DEFAULT_GROUP else group_layout.SHARD_TABLE
-        sections = DEFAULT_SECTIONS if group == DEFAULT_GROUP else SHARD_SECTIONS
+    for group, table in stored_tables(release, buckets=True):
+        declared, sections = LAYOUTS.get(group, (group_layout.SHARD_TABLE, SHARD_SECTIONS))
         for key in table.rows:
             kind = declared.kind_of(key)
             assert kind is not None, f"declare {key!r} in {declared.file}"

@@ -178,7 +178,7 @@ class Configure(Event, frozen=True, gc=False):
     ring: Ring
     buckets: tuple[Bucket, ...]
     members: tuple[NodeId, ...]
-    stores_deltas: bool = True  # False while this member may return to a version that does not know `store.DELTA`.
+    stores_deltas: bool = True  # False while this member may return to a version that does not know `DELTA` rows.
     is_upgraded: bool = True  # False while a member may not know the messages of command version 15.
     records_lifetimes: bool = True  # False while a member may not know `Row.lifetimes`.
 

@@ -33,6 +33,7 @@ from ostraka.buckets.requests import (
 )
 from ostraka.buckets.ring_changes import completed, drop, exclude, leave
 from ostraka.buckets.state.client_requests import withdrawal_error
+from ostraka.buckets.state.replica_layout import ACTOR
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     ChangeRing,
@@ -85,8 +86,6 @@ Answered = Callable[[BucketReply | None, OstrakaError | None], None]
 
 
 _COMMANDS: Final = (CreateBucket, CreateGrowingBucket, UpdateBucket, DeleteBucket, ChangeRing, SetSessionKey)
-_ACTOR: Final = b"\x00actor"
-"""Key of the table's row with the actor. Keys that begin with a zero byte belong to the node."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(AnyMessage).decode
@@ -108,7 +107,7 @@ class BucketDriver(Driver):
         records: list[Any] = list(host.log.take_records(BUCKETS, decode))
         kept = [decode(record) for record in host.log.hard_state_of(BUCKETS).records]
         self._actor: Final = self._choose_actor(kept, records)
-        self.table.put(_ACTOR, _encode(self._actor))
+        self.table.put(ACTOR, _encode(self._actor))
         rows = [record for record in records if not isinstance(record, OwnActor)]
         member, now = host.identity.member, host.clock.now()
         self.replica: Final = BucketEngine(member, self._actor, host.rng, self.table, rows, now)
@@ -130,7 +129,7 @@ class BucketDriver(Driver):
         host = self._host
         named = [record.actor for record in (*records, *kept) if isinstance(record, OwnActor)]
         self.is_first_start = not named and not records
-        has_all = self.table.get(_ACTOR) is not None or any(record.mark() == 1 for record in records)
+        has_all = self.table.get(ACTOR) is not None or any(record.mark() == 1 for record in records)
         if not self.is_first_start and (host.log.hard_state_of(BUCKETS).log_damage or not has_all):
             return host.rng.getrandbits(62) | 1 << 62
         return named[-1] if named else host.identity.disk

@@ -21,7 +21,8 @@ from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import Data, decoded, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import ROW, TOMBSTONE, Store, key_in, span
+from ostraka.buckets.state.replica_layout import ROW, TOMBSTONE
+from ostraka.buckets.state.store import Store, key_in, span
 from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket

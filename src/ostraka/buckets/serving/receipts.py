@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ostraka.buckets.causality import NUMBER_INTERVAL
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.state.store import RECEIPT
+from ostraka.buckets.state.replica_layout import RECEIPT
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import Count
 

@@ -24,10 +24,12 @@ from ostraka.buckets.sessions import join
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.merkle import RecentChanges, Tree, digest, root_of, rows_of
-from ostraka.buckets.state.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
+from ostraka.buckets.state.replica_layout import DELETED, DELTA, KNOWLEDGE, ROW, TOMBSTONE
+from ostraka.buckets.state.store import Store, key_in, row_key, span
 from ostraka.buckets.values import Cell, Delta, applied, is_deleted, merge
 from ostraka.buckets.values.deferred import Removal, apply_removals
 from ostraka.buckets.values.lifetimes import Lifetimes, unbroken, united
+from ostraka.database.row_kinds import end
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table
@@ -137,7 +139,7 @@ class Data:
         self.tombstones = sum(1 for _ in self.store.scan(TOMBSTONE, TOMBSTONE + b"\xff"))
         # Buckets that were deleted. After a start, the default group may still have them for a while.
         self.deleted: Final = {
-            int.from_bytes(stored_key[1:], "big") for stored_key, _ in self.store.scan(DELETED, b"y")
+            int.from_bytes(stored_key[1:], "big") for stored_key, _ in self.store.scan(DELETED, end(DELETED))
         }
         self.stores_deltas = False
         self.keeps_purged_marks = True  # Before command version 15, an owner that has the tombstone builds on them.
@@ -419,7 +421,7 @@ def page(
 
 
 def _knowledge_key(bucket: Count, partition: int) -> bytes:
-    return b"k" + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")
+    return KNOWLEDGE + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")
 
 
 def decoded(value: bytes) -> Row:

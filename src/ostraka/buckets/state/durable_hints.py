@@ -16,7 +16,9 @@ from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.state.data import decoded, encoded, merged
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import DURABLE_HINT, HINT_CLOCK, HINTS_REFUSED, Store, key_in, row_key
+from ostraka.buckets.state.replica_layout import DURABLE_HINT, HINT_CLOCK, HINTS_REFUSED
+from ostraka.buckets.state.store import Store, key_in, row_key
+from ostraka.database.row_kinds import end
 from ostraka.model.ids import Count
 
 _decode_clock: Final = msgspec.msgpack.Decoder(Context).decode
@@ -33,7 +35,7 @@ class DurableHints:
         self.delivered: Final[set[tuple[Count, int]]] = set()  # Joining owners got these hints in this epoch.
         # The last write as a stand-in in each partition. It is not stored, since the disk may go back to an older copy.
         self.last_writes: Final[dict[tuple[Count, int], Dot]] = {}
-        for stored_key, value in store.scan(DURABLE_HINT, HINT_CLOCK):
+        for stored_key, value in store.scan(DURABLE_HINT, end(DURABLE_HINT)):
             self._count(stored_key, 1, len(stored_key) + len(value))
 
     def _count(self, stored_key: bytes, rows: int, size: int) -> None:

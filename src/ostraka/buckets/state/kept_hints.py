@@ -7,7 +7,8 @@ from typing import Final
 
 from ostraka.buckets.messages import Row
 from ostraka.buckets.state.data import decoded, encoded, merged
-from ostraka.buckets.state.store import HINT, Store, row_key
+from ostraka.buckets.state.replica_layout import HINT
+from ostraka.buckets.state.store import Store, row_key
 from ostraka.model.ids import Count, NodeId
 
 MAX_HINTS = 100_000

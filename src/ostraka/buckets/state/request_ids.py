@@ -10,7 +10,9 @@ import msgspec
 from ostraka.buckets.causality import Dot
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.state.formats import Remembered
+from ostraka.buckets.state.replica_layout import OLD_REQUEST, REQUEST, REQUEST_BATCH
 from ostraka.buckets.state.store import Store
+from ostraka.database.row_kinds import end
 from ostraka.model.ids import Count, Instant, NodeId
 
 MAX_REMEMBERED = 10_000
@@ -25,7 +27,6 @@ Only its id shows that a retry of such a request is no first attempt.
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Remembered).decode
 _decode_batch: Final = msgspec.msgpack.Decoder(list[tuple[bytes, Remembered]]).decode
-_BATCH: Final = b"p"
 _PREFIX_BYTES: Final = 6  # The part of a row key that names its bucket and partition.
 
 
@@ -35,7 +36,7 @@ def request_key_of(bucket: Count, key: bytes, request: bytes) -> bytes:
 
 
 def _partition_prefix(bucket: Count, partition: int) -> bytes:
-    return b"r" + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")
+    return REQUEST + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")
 
 
 class RememberedRequests:
@@ -55,7 +56,7 @@ class RememberedRequests:
         self._lapsed_earlier: set[bytes] = set()  # The row keys that `_lapsed` had when it was last full.
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
-        for key, batch in list(store.scan(_BATCH, b"q")):
+        for key, batch in list(store.scan(REQUEST_BATCH, end(REQUEST_BATCH))):
             for request_key, request in _decode_batch(batch):
                 self._add(request_key, request, now)
                 self.note_ageless(request_key)  # The disk does not say which requests had an age.
@@ -64,7 +65,7 @@ class RememberedRequests:
 
     def _convert_older_rows(self, now: Instant) -> None:
         """Adopt the requests that a release before 0.6.0 has stored. After a rollback, it takes them for forgotten."""
-        for key, request_key in list(self._store.scan(b"q", b"r")):
+        for key, request_key in list(self._store.scan(OLD_REQUEST, end(OLD_REQUEST))):
             if (stored := self._store.get(request_key)) is not None:
                 self._put(request_key, _decode(stored), now)
             self._store.put(request_key, None)
@@ -148,7 +149,7 @@ class RememberedRequests:
         """Store this turn's requests, and delete the rows that have only forgotten ones."""
         if not self._batch:
             return
-        key = _BATCH + self._store.numbers.record.to_bytes(8, "big")
+        key = REQUEST_BATCH + self._store.numbers.record.to_bytes(8, "big")
         self._store.put(key, _encode(self._batch))
         self._batch = []
         self._batches.append((key, self._total))

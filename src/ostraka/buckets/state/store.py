@@ -4,23 +4,7 @@ Until then they are kept in memory, where reads see them. So the table is never 
 replayed on it.
 
 Newer versions may only add fields at the end of the values' types, with defaults. `tests/buckets/test_formats.py` has
-the exact bytes.
-
-| key | value |
-|---|---|
-| `c`, bucket, position, name | a key's `Row` |
-| `d`, bucket, position, name | empty: the key's row is a tombstone |
-| `e`, number | a change of a large row that its `c` lacks: `StoredDelta` |
-| `h`, member, bucket, position, name | a hint: the `Row` for another member |
-| `i`, bucket, position, name | a durable hint: the `Row` for all owners |
-| `j`, bucket, partition | the context of the own writes in durable hints |
-| `k`, bucket, partition | `Knowledge` |
-| `m` | the last epoch in which the replica has refused durable hints |
-| `n` | `Numbers`, which each record contains |
-| `o`, bucket | the last receipt that the replica has given |
-| `p`, number | the requests that one turn has remembered, each as its row key and `Remembered` |
-| `q`, `r` | the same before 0.6.0: the row key of each request by its number, and `Remembered` by its row key |
-| `x`, bucket | empty: the bucket was deleted |
+the exact bytes, and `replica_layout` the keys.
 """
 
 from __future__ import annotations
@@ -36,19 +20,10 @@ import msgspec
 from ostraka.buckets.placement import position_of
 from ostraka.buckets.records import AnyRecord, Rows
 from ostraka.buckets.state.formats import Numbers
+from ostraka.buckets.state.replica_layout import NUMBERS, ROW
 from ostraka.model.ids import Count, SaveToken
 from ostraka.model.machine import Table, TableView
 
-ROW: Final = b"c"
-TOMBSTONE: Final = b"d"
-DELTA: Final = b"e"
-HINT: Final = b"h"
-DURABLE_HINT: Final = b"i"
-HINT_CLOCK: Final = b"j"
-HINTS_REFUSED: Final = b"m"
-RECEIPT: Final = b"o"
-DELETED: Final = b"x"
-_NUMBERS: Final = b"n"
 MAX_KEY_BYTES: Final = 1 << 10
 """The maximum size of a key in the lists of recent writes and changes. Anti-entropy finds longer keys without them."""
 
@@ -77,7 +52,7 @@ def span(bucket: Count, bits: int, prefix: int) -> tuple[bytes, bytes]:
 
 def last_record(table: TableView) -> Count:
     """The number of the last record whose rows are in this table."""
-    stored = table.get(_NUMBERS)
+    stored = table.get(NUMBERS)
     return 0 if stored is None else _decode_numbers(stored).record
 
 
@@ -92,7 +67,7 @@ class Store:
         self._saves: Final[deque[tuple[SaveToken, Rows]]] = deque()
         for record in records:
             self._write(record)
-        stored = table.get(_NUMBERS)
+        stored = table.get(NUMBERS)
         self.numbers: Final = Numbers() if stored is None else _decode_numbers(stored)
         self.written: Count = self.numbers.record  # The last record whose rows are in the table.
 
@@ -136,14 +111,14 @@ class Store:
 
     def save_numbers(self) -> None:
         """Save the numbers in this turn, even if no row changes."""
-        self.put(_NUMBERS, b"")  # `take_record` fills it in.
+        self.put(NUMBERS, b"")  # `take_record` fills it in.
 
     def take_record(self, token: SaveToken) -> Rows | None:
         """The record of this turn's changes, which the save with this token makes durable; None: there are none."""
         if not self._changed:
             return None
         self.numbers.record += 1
-        self.put(_NUMBERS, _encode(self.numbers))
+        self.put(NUMBERS, _encode(self.numbers))
         record = Rows(self.numbers.record, tuple(self._changed.items()))
         self._saves.append((token, record))
         for key, value in self._changed.items():

@@ -361,8 +361,9 @@ def test_users_who_may_only_read_see_everything_and_change_nothing(own_base: str
             event = next(each for each in events if each["has_users"])
         [member] = event["members"]
         assert member["health"]["leads"] and member["health"]["revision"] >= 6 and member["health"]["applied"] > 6
-        with pytest.raises(urllib.error.HTTPError, match="401"):
+        with pytest.raises(urllib.error.HTTPError, match="401") as refusal:
             urllib.request.urlopen(f"{own_base}findings", timeout=30)
+        refusal.value.close()
 
         browser.open(own_base, ["leads", "The data of members differ", "Log in"])
         browser.evaluate("document.getElementById('account').focus()")

@@ -20,6 +20,7 @@ from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.error import HTTPError
 
 import pytest
 import yaml
@@ -186,8 +187,12 @@ def follow(title: str, machines: Machines, containers: list[Container]) -> list[
 
 
 def ready(endpoint: str) -> bool:
-    with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{endpoint}/readyz", timeout=5) as answer:
-        return answer.status == 200
+    with contextlib.suppress(OSError):
+        try:
+            with urllib.request.urlopen(f"http://{endpoint}/readyz", timeout=5) as answer:
+                return answer.status == 200
+        except HTTPError as error:
+            error.close()
     return False
 
 

@@ -52,7 +52,8 @@ def call(node: MemberProcess, path: str, body: dict[str, Any], token: str = "") 
         with urlopen(request, timeout=30) as reply:
             return reply.status, json.load(reply)
     except HTTPError as error:
-        return error.code, json.load(error)
+        with error:
+            return error.code, json.load(error)
 
 
 def encoded(text: str) -> str:

@@ -119,6 +119,7 @@ def guarded(ours: Command) -> Iterator[Command]:
         assert ours(*command.split())[0] == 0
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # The threads are those of the tests.
 def test_all_commands_log_in(guarded: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     code, shown = guarded("get", "k")
     assert code == 1 and "this client's user has no permission for Range 'k'" in shown  # The user of the certificate.
@@ -139,6 +140,7 @@ def test_all_commands_log_in(guarded: Command, monkeypatch: pytest.MonkeyPatch, 
     assert json.loads(guarded("user", "list", "-o", "json")[1])["users"] == ["ada", "root"]
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # The threads are those of the tests.
 def test_the_password_is_asked_for_on_the_terminal(secured: list[str], guarded: Command) -> None:
     """The terminal does not show the password, and standard input is not read."""
     process, terminal = pty.fork()

@@ -185,6 +185,7 @@ class Terminal:
         return code
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # The threads are those of the tests.
 def test_a_command_can_read_from_the_terminal_and_gets_ctrl_c(node: str) -> None:
     terminal = Terminal(
         *OSTRAKA_LOCK, "--endpoints", node, "tty", "sh", "-c", "echo ready; read line; echo got $line; exec cat"
@@ -196,6 +197,7 @@ def test_a_command_can_read_from_the_terminal_and_gets_ctrl_c(node: str) -> None
     assert terminal.end() == 128 + signal.SIGINT
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # The threads are those of the tests.
 def test_ctrl_z_stops_the_command_and_fg_continues_it(node: str) -> None:
     terminal = Terminal("/bin/bash", "--norc", "-i")
     terminal.type(

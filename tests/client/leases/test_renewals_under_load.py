@@ -84,6 +84,7 @@ class SlowProxy:
         while data := await reader.read(4000):
             await asyncio.sleep(len(data) / self.rate)
             writer.write(data)
+        writer.close()
 
 
 @pytest.mark.medium

@@ -12,6 +12,7 @@ from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.process.stored import stored_by
 from tests.process.stored.make_cluster import ZONES, MovableCluster
+from tests.stores import needs_rocksdb
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.medium
@@ -21,6 +22,7 @@ RELEASE = "8b6a9973"  # Its command version must be older than the present one.
 RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"
 
 
+@needs_rocksdb
 def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with MovableCluster(

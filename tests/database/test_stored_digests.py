@@ -14,6 +14,7 @@ from ostraka.server.tasks.replica_comparison import SHARDED_ROWS
 from ostraka.sharding.groups import group_layout
 from tests.database.stored_tables import stored_tables
 from tests.releases import RELEASES
+from tests.stores import needs_rocksdb
 
 pytestmark = pytest.mark.medium
 
@@ -33,7 +34,10 @@ HASHES = {
     "a704be6d": ("fde4de3162f3bcbc", "ca84d75105f88330", "e08816197fc50d69"),
     "sqlite_format_1": ("c111dd66ff91c572", "41a9de74bcc5a50e", "ea7fa881324ebef5"),
 }
-ARCHIVES = list(dict.fromkeys([*HASHES, *RELEASES]))
+ARCHIVES = [
+    pytest.param(name, marks=() if name == "sqlite_format_1" else needs_rocksdb)
+    for name in dict.fromkeys([*HASHES, *RELEASES])
+]
 
 
 def hashes_of(release):

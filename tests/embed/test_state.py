@@ -238,6 +238,8 @@ def test_an_argument_of_an_old_log_may_be_as_deep_as_the_stack():
 PROGRAM = """
 import pickle, sys
 from dataclasses import dataclass
+from unittest.mock import MagicMock
+sys.modules["rocksdict"] = MagicMock()  # The release imports it, but this program opens no store.
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.objects import ReplicatedObjects

@@ -35,6 +35,7 @@ from ostraka.transport.peers import wire
 from tests.server.ports import TEST_TIMEOUT, Grpc, Port
 from tests.server.running import Run, configuration
 from tests.storage.open_files import few_files, write_many_files
+from tests.stores import HAS_ROCKSDB
 
 pytestmark = pytest.mark.real("the threads, files and limits of a real process")
 
@@ -42,9 +43,12 @@ pytestmark = pytest.mark.real("the threads, files and limits of a real process")
 @pytest.mark.medium
 async def test_the_process_raises_its_limit_of_open_files(tmp_path):
     config = configuration(tmp_path)
-    write_many_files(config.data_dir / STORE_DIRECTORY, 100)
+    if HAS_ROCKSDB:  # It opens all its files at the start.
+        write_many_files(config.data_dir / STORE_DIRECTORY, 100)
     with few_files(80):
+        before, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         Server(asyncio.get_running_loop(), config).close()
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] > before
 
 
 async def test_a_failed_disk_stops_the_process_with_the_cause(tmp_path):

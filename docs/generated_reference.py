@@ -9,12 +9,14 @@ from __future__ import annotations
 import os
 import re
 import textwrap
+from argparse import HelpFormatter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, redirect_stdout, suppress
 from http.client import HTTPConnection
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 from unittest.mock import patch
 
 from ostraka.cli.__main__ import main
@@ -53,7 +55,18 @@ def _commands() -> Iterator[str]:
 
 
 def _help(*path: str) -> str:
-    return REPEATED_VALUE.sub(r"\1", _output(*path, "--help"))
+    """A command's help, in the same words on each Python.
+
+    Only later versions show in the usage that an option excludes a positional argument, so this is left out.
+    """
+    add_usage = HelpFormatter.add_usage
+
+    def add_plain_usage(formatter: HelpFormatter, usage: Any, actions: Any, groups: Any, *rest: Any) -> None:
+        of_options = [group for group in groups if all(action.option_strings for action in group._group_actions)]
+        add_usage(formatter, usage, actions, of_options, *rest)
+
+    with patch.object(HelpFormatter, "add_usage", add_plain_usage):
+        return REPEATED_VALUE.sub(r"\1", _output(*path, "--help"))
 
 
 def _without(shared: Sequence[str], text: str) -> str:

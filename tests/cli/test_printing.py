@@ -130,6 +130,10 @@ def test_help_works_with_any_encoding_and_with_a_closed_pipe(variables: dict[str
     [
         ["put", "k", "-Xmx2g"],
         ["put", "k", "-hello"],
+        ["put", "k", "-h is for help"],
+        ["del", "-hidden"],
+        ["saga", "-hotel"],
+        ["member", "add", "-host", "--peer-urls", "http://a:1"],
         ["put", "k", "--lease"],
         ["put", "-k", "v"],
         ["put", "k", "--output", "json", "--flag=a"],

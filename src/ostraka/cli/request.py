@@ -141,6 +141,7 @@ class Parser(argparse.ArgumentParser):
 
     def parse_intermixed_args(self, args: Any = None, namespace: Any = None) -> Any:
         """As `parse_args`, but options may stand between optional positional arguments."""
+        self._keep(args)  # In later Pythons, this does not call `parse_known_args`.
         return self._complete(partial(super().parse_intermixed_args, args, namespace))
 
     def _complete(self, parse: Callable[[], argparse.Namespace]) -> argparse.Namespace:
@@ -170,8 +171,20 @@ class Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the arguments, and keep them for `error`."""
-        self._arguments = sys.argv[1:] if args is None else list(args)
+        self._keep(args)
         return super().parse_known_args(args, namespace)
+
+    def _keep(self, args: Any) -> None:
+        self._arguments = sys.argv[1:] if args is None else list(args)
+
+    def print_help(self, file: Any = None) -> None:
+        """Print the help, if a whole argument asks for it.
+
+        Later Pythons also find `-h` in a value such as `-hello`. The command would do nothing, and exit with 0.
+        """
+        if not any(text == "-h" or (text.startswith("--h") and "--help".startswith(text)) for text in self._arguments):
+            self.error("-h must stand alone")
+        super().print_help(file)
 
     def error(self, message: str) -> NoReturn:
         """Print a usage error, and exit."""

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
+from google.protobuf.json_format import MessageToDict, ParseError
 
 from ostraka.api import etcd
+from ostraka.api.protobuf_json import parse_message
 from ostraka.errors import Refused
 from ostraka.text import read_lines
 
@@ -53,11 +54,11 @@ def _messages(path: Path) -> Iterator[Any]:
                 raise Refused(
                     f"{path} was saved by a newer version of Ostraka: restore it with that version; nothing was written"
                 )
-            yield ParseDict(first["bucket"], etcd.Bucket(), ignore_unknown_fields=True)
+            yield parse_message(first["bucket"], etcd.Bucket(), ignore_unknown_fields=True)
             last: Any = next(documents, {})
             count = 0
             for following in documents:
-                yield ParseDict(last, etcd.BucketPair())
+                yield parse_message(last, etcd.BucketPair())
                 last, count = following, count + 1
             if last["keys"] == count:
                 return

@@ -70,7 +70,9 @@ def txn(arguments: Sequence[str]) -> int:
 
 def parse_txn(text: str, in_base64: bool = False) -> Any:
     """The `etcd.TxnRequest` for a JSON document. Raises ValueError if the document is invalid."""
-    from google.protobuf.json_format import ParseDict, ParseError
+    from google.protobuf.json_format import ParseError
+
+    from ostraka.api.protobuf_json import parse_message
 
     try:
         document = json.loads(text)
@@ -81,7 +83,7 @@ def parse_txn(text: str, in_base64: bool = False) -> Any:
     if not isinstance(document, dict):
         raise ValueError("the document is not a JSON object with compare, success and failure")
     try:
-        return ParseDict(document if in_base64 else _to_base64(document), etcd.TxnRequest())
+        return parse_message(document if in_base64 else _to_base64(document), etcd.TxnRequest())
     except (ParseError, RecursionError) as error:
         raise ValueError(f"the document is not a valid transaction: {error}") from None
 

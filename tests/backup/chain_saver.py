@@ -1,6 +1,6 @@
 """Incremental backups of a database and a sharded keyspace in memory. Only the calls to a member are replaced."""
 
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from datetime import timedelta
 from io import BytesIO
 
@@ -97,10 +97,12 @@ class ChainSaver:
     @contextmanager
     def _changes(self, name, option, since):
         if name == "default":
-            pieces = changes_since(state_at(APPLIED, self.database.table), since)
+            stream = b"".join(changes_since(state_at(APPLIED, self.database.table), since))
         else:
-            pieces = keyspace_changes(self._state(int(option[1]), since), since)
-        frames = read_frames(BytesIO(b"".join(pieces)))
+            state = self._state(int(option[1]), since)
+            with nullcontext() if self.has_replicas else closing(state._file):  # Otherwise it ends with its process.
+                stream = b"".join(keyspace_changes(state, since))
+        frames = read_frames(BytesIO(stream))
         yield decode_header(next(frames)), map(decode_page, frames)
 
     def _state(self, revision, since):

@@ -79,7 +79,7 @@ def script(network, directory):
         mv default.log grown.log
         start default 1 $data; first=$!
         soon is_ready default
-        grep "data in $data$" default.log
+        grep -E "data in $data(, stored in SQLite)?$" default.log
 
         kill -9 $first; wait $first || true
         rm -r "$data" default.log

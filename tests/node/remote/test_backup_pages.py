@@ -1,5 +1,7 @@
 """A node without replicas saves the same backup as one with all of them."""
 
+from contextlib import closing
+
 import pytest
 
 from ostraka.backup.recovery.surviving_keyspace import newest_copies
@@ -26,7 +28,9 @@ def test_the_history_is_saved_while_a_range_moves_and_is_compacted(cluster, monk
             pages.append(page)
             if len(pages) == 2:
                 meanwhile()
-        return content(ReceivedHistory(pages, timestamp))
+        history = ReceivedHistory(pages, timestamp)
+        with closing(history._file):
+            return content(history)
 
     def local():
         return content(KeyspaceState(lambda group: cluster.at(3).groups[group].table, LEDGER, timestamp))

@@ -23,8 +23,9 @@ def log_after_failure(node: MemberProcess) -> str:
 
 
 def bytes_of(directory: Path) -> dict[str, bytes]:
-    """The contents of all files by name, except lock files."""
-    return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "LOCK"}
+    """The contents of all files by name, except lock files. SQLite's also has an index, which each reader rebuilds."""
+    files = (path for path in directory.rglob("*") if path.is_file() and path.name not in ("LOCK", "rows.sqlite-shm"))
+    return {str(path): path.read_bytes() for path in files}
 
 
 def flip(path: Path, *offsets: int) -> None:

@@ -142,8 +142,11 @@ def test_a_group_that_becomes_slow_keeps_the_window_that_its_writes_had():
     program = Program()
     for _ in range(3):
         assert not program.finish([program.call(put, b"x") for _ in range(100)])
+    program.port.wait(0.02)  # Behind a slow sync of the earlier writes, the next call to the group would time out.
     program.set_sync_time(0.6)
+    began = program.cluster.now
     assert not program.finish([program.call(put, b"x")])
+    assert program.cluster.now - began > GROUP_TIMEOUT
     calls = [program.call(put, b"x") for _ in range(50)]
     program.port.wait(0.1)
     assert not any(calls), "the group is slow"

@@ -1,10 +1,13 @@
 """A few seeds of the scenario. `make release-check` runs new ones, also on real processes."""
 
+from random import Random
+
 import pytest
 
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.scenario import run_life
 from tests.virtual.scenario.bootstrap import Bootstrap
+from tests.virtual.scenario.pbft import PbftLife
 
 pytestmark = pytest.mark.slow
 
@@ -31,3 +34,16 @@ def test_a_cluster_keeps_its_promises_throughout_its_life(seed, tmp_path):
         run_life(cluster, seed, BOOTSTRAPS[seed])
     steps = (tmp_path / "steps.log").read_text()
     assert [each for each in ("with audit logs", *STEPS[seed]) if each not in steps] == []
+
+
+@pytest.mark.parametrize("election_timeout", [10_000, 30_000])
+def test_a_command_collects_the_consents_of_members_with_a_long_election_timeout(election_timeout, tmp_path):
+    """The first member must answer before the command's default timeout, so that it can ask the second."""
+    with virtual_cluster(tmp_path, 1) as cluster:
+        life = PbftLife(cluster, "pbft", Random(1), Bootstrap(election_timeout))
+        life.found()
+        joiner = life.add_member()
+        assert life.list_entry(joiner).learner
+        life.run_at(life.members, "member", "remove", f"{life.list_entry(joiner).id:x}")
+        with cluster.client(*life.members) as client:
+            assert len(client.members()) == 4

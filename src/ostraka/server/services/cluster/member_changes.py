@@ -113,6 +113,9 @@ HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
 MATCH_RETRIES: Final = 10
 """With PBFT: the time in which other members must get the same request, in retry intervals."""
 
+MAX_CONSENT_WAIT: Final[Duration] = 2 * SECOND
+"""The limit of that time after a logged consent. A command asks the next member only if this one answers in time."""
+
 
 class MemberChange:
     """One membership change under way."""
@@ -216,7 +219,7 @@ class MemberChange:
             if isinstance(done, Failure):
                 return done.code, done.message
         if self.group.byzantine:
-            self._wait_for_others(retry)
+            self._wait_for_others(MATCH_RETRIES * retry)
         try:
             yield self._until_deadline(Wait(partial(self.group.change_members, target, base=view.configuration)))
         except NotCaughtUp:
@@ -230,7 +233,7 @@ class MemberChange:
             return None if view is not None and self.is_done(view) else (done.code, done.message)
         self._has_consented = True
         if isinstance(done, Failure):
-            self._wait_for_others(retry)
+            self._wait_for_others(min(MATCH_RETRIES * retry, MAX_CONSENT_WAIT))
         yield Pause(retry)
         return None
 
@@ -244,8 +247,8 @@ class MemberChange:
             return ""
         return "the learner is down, or has not caught up: see `ostraka status`, and try again; nothing was done"
 
-    def _wait_for_others(self, retry: Duration) -> None:
-        self._deadline = self._deadline or self.host.clock.now() + MATCH_RETRIES * retry
+    def _wait_for_others(self, duration: Duration) -> None:
+        self._deadline = self._deadline or self.host.clock.now() + duration
 
     def _is_late(self) -> bool:
         return 0 < self._deadline <= self.host.clock.now()

@@ -12,13 +12,13 @@ import threading
 import warnings
 import weakref
 from contextlib import ExitStack, suppress
+from importlib.util import find_spec
 from pathlib import Path
 from unittest.mock import patch
 
 import greenlet
 
 from ostraka.storage.table import writeback
-from tests.stores import HAS_ROCKSDB
 
 from . import tls  # noqa: F401 - it registers its replacements.
 from .machines import Machine, virtual_datetime
@@ -27,7 +27,7 @@ from .processes import Process, client_threads
 from .replacements import installed
 from .scheduler import Scheduler, Thread
 
-if HAS_ROCKSDB:
+if find_spec("rocksdict"):  # The scenario also runs with releases that can't import `tests.stores`.
     from . import rocksdb  # noqa: F401 - as `tls`.
 
 FIRST_NUMBER = 1 << 24  # Of descriptors and threads. No real one has such a number.

@@ -11,9 +11,10 @@ from tests.virtual.system.world import OWN_ADDRESS
 
 from .applications import Applications
 from .audit import AuditLogs
-from .bootstrap import NAME
+from .bootstrap import DEFAULT_ELECTION_TIMEOUT, NAME
 
 MAX_WATCH_DELAY = 7  # Seconds from a write's reply to its event, while one member is faulty.
+TIMEOUTS_UNTIL_STREAMS_END = 5  # Election timeouts: up to two to notice that the leader is lost, and three without one.
 MIN_LINK_DELAY = 0.001  # Seconds. With less, nearly all writes would end within the shortest timeout.
 REPLY_LOSS_TIME = 2.6  # Seconds. With the default timeout, a session repeats its write after 2.5.
 
@@ -308,7 +309,9 @@ class Life(ABC):
             node.kill()
 
     def partition(self, node):
-        with self.prompt_watches():
+        """The node still answers probes, so a client that only watches stays until the node ends its stream."""
+        longer_timeout = (self.bootstrap.election_timeout - DEFAULT_ELECTION_TIMEOUT) / 1000
+        with self.prompt_watches(MAX_WATCH_DELAY + TIMEOUTS_UNTIL_STREAMS_END * longer_timeout):
             self.cluster.isolate(node)
             self.wait(10)
             self.cluster.heal()
@@ -332,7 +335,7 @@ class Life(ABC):
             link.is_cut = False
 
     @contextmanager
-    def prompt_watches(self):
+    def prompt_watches(self, max_delay=MAX_WATCH_DELAY):
         began = time.monotonic()
         yield
         if not self.is_virtual:  # A busy machine can delay anything.
@@ -340,7 +343,7 @@ class Life(ABC):
         for name, model in self.applications.keyspaces.items():
             for write in [each for each in model.writes.values() if each.began >= began and each.revision]:
                 delay = self.applications.watched_at.get(write.value, time.monotonic()) - write.acknowledged
-                assert delay < MAX_WATCH_DELAY, f"the watch of {name} lags by {delay:.1f} s"
+                assert delay < max_delay, f"the watch of {name} lags by {delay:.1f} s"
 
     # The loss of all disks.
 

@@ -311,9 +311,11 @@ class Life(ABC):
     def partition(self, node):
         """The node still answers probes, so a client that only watches stays until the node ends its stream."""
         longer_timeout = (self.bootstrap.election_timeout - DEFAULT_ELECTION_TIMEOUT) / 1000
-        with self.prompt_watches(MAX_WATCH_DELAY + TIMEOUTS_UNTIL_STREAMS_END * longer_timeout):
+        max_delay = MAX_WATCH_DELAY + TIMEOUTS_UNTIL_STREAMS_END * longer_timeout
+        with self.prompt_watches(max_delay):
             self.cluster.isolate(node)
-            self.wait(10)
+            # Only a partition that outlasts the limit can show a late watch.
+            self.wait(10 * max_delay / MAX_WATCH_DELAY)
             self.cluster.heal()
 
     def cut_one_way(self, node):

@@ -1,5 +1,6 @@
 """The rig itself: its faults are real ones, a seed repeats a run, and nothing of a world remains."""
 
+import asyncio
 import gc
 import os
 import subprocess
@@ -10,6 +11,7 @@ from datetime import UTC, datetime
 
 import psutil
 import pytest
+from starlette.concurrency import run_in_threadpool
 
 from ostraka.errors import OstrakaError
 from tests.stores import files_with_rows, needs_rocksdb
@@ -102,6 +104,14 @@ def test_a_world_leaves_no_files_threads_or_clocks_behind(tmp_path):
     assert not [each for each in psutil.Process().open_files() if each.path.startswith(folders)]
     assert set(threading.enumerate()) <= threads
     assert datetime.now(UTC).year == time.gmtime().tm_year < virtual_year
+
+
+def test_a_virtual_process_gets_no_idle_worker_of_a_real_one():
+    asyncio.run(run_in_threadpool(int))
+    with World():
+        began = time.monotonic()
+        asyncio.run(asyncio.wait_for(run_in_threadpool(time.sleep, 5), 10))
+        assert 5 <= time.monotonic() - began < 6
 
 
 def test_a_virtual_process_does_not_see_the_real_output(capfd):

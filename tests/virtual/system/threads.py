@@ -1,9 +1,12 @@
 """Threads and locks. The standard library builds its events, queues, futures and pools from these."""
 
 import _thread
+import asyncio
 import queue
 import sys
 import threading
+
+from anyio import to_thread
 
 from .replacements import replace, replaces, this_thread
 
@@ -75,3 +78,9 @@ def start(world, thread, process=None):
     thread._ident = world.start_thread(process or world.process, run).ident
     thread.join = join
     thread.is_alive = lambda: not ended.is_set()
+
+
+@replaces(to_thread, "run_sync")
+def run_in_worker(world, function, *arguments, **_):
+    """Starlette calls this. anyio has one pool, whose idle workers may be real threads, or those of another process."""
+    return asyncio.to_thread(function, *arguments)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import os
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -33,7 +34,7 @@ from benchmarks.harness.service_load import Request, requests_of_round, send_all
 from benchmarks.harness.slices import ratio_cell
 from benchmarks.harness.usage import IN_MEMORY, cpu_us, file_system
 from benchmarks.suite.postgresql import find_pg_ctl, postgresql
-from ostraka.harness.cluster import free_ports
+from ostraka.harness.cluster import HOST, free_ports
 
 STORES = {"none": "no store", "sqlite": "SQLite", "postgresql": "PostgreSQL", "directory": "a directory"}
 SCHEMA = "create table bookings (seat integer primary key, guest text); create index guests on bookings (guest)"
@@ -86,16 +87,17 @@ def running_service(store: str, workers: int) -> Iterator[Service]:
         )
         stack.callback(process.wait)
         stack.callback(process.terminate)
-        until(lambda: is_serving(process, log, workers) or None, 0.05)
+        until(lambda: is_serving(process, log, workers, port) or None, 0.05)
         yield Service(port, [psutil.Process(process.pid), *parents])
 
 
-def is_serving(uvicorn: subprocess.Popen[bytes], log: Path, workers: int) -> bool:
+def is_serving(uvicorn: subprocess.Popen[bytes], log: Path, workers: int, port: int) -> bool:
     """Raises LoadFailed."""
     text = log.read_text()
     if uvicorn.poll() is not None or "Traceback" in text:
         raise LoadFailed(f"the service did not start:\n{text}")
-    return "Uvicorn running" in text and text.count(WORKER_STARTED) >= workers
+    with socket.socket() as probe:  # A worker listens only after it has logged its start.
+        return text.count(WORKER_STARTED) >= workers and probe.connect_ex((HOST, port)) == 0
 
 
 def needs_of_postgresql() -> Iterator[str]:

@@ -21,7 +21,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.embed.addresses import free_addresses
+from tests.embed.addresses import free_addresses, is_listening
 from tests.embed.readme_service import CLUSTER, DIRECTORY, MACHINES, SERVICE, SERVICE_TESTS, member_command
 
 STEP_TIMEOUT = 900  # Seconds.
@@ -86,8 +86,10 @@ class Story:
         return process
 
     def start_service(self, name):
-        command = f"uvicorn app:app --workers 3 --port {self.address.partition(':')[2]}"
-        return self.start(command, name, "startup complete", count=3)
+        port = int(self.address.partition(":")[2])
+        service = self.start(f"uvicorn app:app --workers 3 --port {port}", name, "startup complete", count=3)
+        wait_until(lambda: is_listening(port))  # A worker listens only after that line.
+        return service
 
     def ask(self, method, path, body=None):
         with closing(HTTPConnection(self.address, timeout=STEP_TIMEOUT)) as connection:

@@ -11,6 +11,7 @@ import pytest
 
 import ostraka
 from ostraka.harness.cluster import free_ports
+from tests.embed.addresses import is_listening
 from tests.embed.readme_service import ROOT, SERVICE, SERVICE_TESTS
 from tests.windows import samples, worker
 from tests.windows.programs import OSTRAKA, TIMEOUT, fetch, wait_for
@@ -45,6 +46,7 @@ def test_the_service_of_the_readme_runs_with_three_workers(launch, folder, ostra
     flags = "--workers", 3, "--port", port, "--timeout-worker-healthcheck", TIMEOUT  # Wine starts workers slowly.
     service = launch("-m", "uvicorn", "app:app", *flags, OSTRAKA_ENDPOINTS=str(data))
     service.expect(r"(?s)(startup complete.*){3}")
+    wait_for(lambda: is_listening(port), lambda: service.output)  # A worker listens only after that line.
     bookings = [{"seat": seat, "guest": "ann"} for seat in range(20)]
     for booking in bookings:
         fetch(url, json.dumps(booking))

@@ -49,6 +49,7 @@ class MemberChurn:
         self.expects_keyspace = False  # True if a sharded keyspace may be created at any time.
         self.starts_added = True  # False: the workload starts the added members.
         self._leaving: Final[set[NodeId]] = set()  # With PBFT, a consent to their removal may still count much later.
+        self._removed_at: Final[dict[NodeId, Instant]] = {}
         self._world: Final = world
         self._rng: Final = rng
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
@@ -85,12 +86,17 @@ class MemberChurn:
                 world.remove_node(node)
             else:
                 self.removed.add(node)
+                self._removed_at[node] = world.now
 
     def ended(self, node: NodeId) -> None:
         """Remove a node that has ended because it learned of its removal."""
         assert abs(node) in self.removed, f"n{node} has ended, but was not removed"
         self._world.counts["a removed member that ended"] += 1
         self._world.remove_node(node)
+
+    def oldest_removal(self) -> Instant:
+        """The time of the earliest removal among the removed members that are still running."""
+        return min(self._removed_at[node] for node in self.removed.intersection(self._world.nodes))
 
     def unreachable(self) -> list[NodeId]:
         """Removed nodes that know too few current members to learn of their removal.

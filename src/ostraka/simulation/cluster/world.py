@@ -238,7 +238,7 @@ class World(Simulation):
             self.at(self.now + LAST_NOTICE_DELAY, partial(self.network.dial_again, node))
         self.workload.served.clear()
         self.wait_until(lambda: not self.member_churn.replacing, "lost nodes were replaced")
-        self.wait_until(self._removed_members_ended, "removed nodes have ended")
+        self.wait_until(self._removed_members_ended, "removed nodes have ended", self._await_late_removals)
         self.data_nodes.stop_unreachable()
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
         self.wait_until(self._all_have_served, "nodes have served a client", self._excuse)
@@ -269,6 +269,17 @@ class World(Simulation):
             self.members[node].removed = True
             self.crash(node)
         return True
+
+    def _await_late_removals(self) -> str:
+        """Give each running removed member the rest of its timeout. Returns the reason; "": one has no time left.
+
+        A removal that was requested during the faults may be decided seconds after them. Its timeout begins then.
+        """
+        left = self.member_churn.oldest_removal() + RECOVERY_TIMEOUT - self.now
+        if left <= 0:
+            return ""
+        self.wait_until(self._removed_members_ended, "removed nodes have ended", self._await_late_removals, left)
+        return "a member was removed after the faults"
 
     def _settle(self) -> None:
         """End the load. Check that all requests are answered, and that all nodes execute all entries."""

@@ -101,6 +101,11 @@ class CatalogFollower:
         """The last entry of the members' log that the copy is known to reflect."""
         return self._meta.index
 
+    @property
+    def preferred_member(self) -> NodeId:
+        """The member for the clients' calls. A paused source is in quarantine before a long election timeout ends."""
+        return self._leader if self._has_better_source(self.source) else self.source
+
     def status(self) -> Status:
         own, index, members = self._host.identity.member, self._meta.index, self._meta.members
         if (group := self._host.groups.get(DEFAULT_GROUP)) is not None:

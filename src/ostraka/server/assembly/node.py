@@ -284,7 +284,7 @@ class ServerNode:
 
         def target() -> NodeId:
             machine = self._description.machine
-            return machine if machine in self.group.meta.members.everyone() else follower.source
+            return machine if machine in self.group.meta.members.everyone() else follower.preferred_member
 
         forwarder = Forwarder(self.member, self._network, target)
         self._closers.append(forwarder.close)

@@ -6,7 +6,7 @@ itself. A call is never repeated here: only the client knows if that is safe.
 
 A tunnel is a connection to the member's peer port. The member's own additional processes use their `Pipe` instead.
 
-Evidence: tests/server/data_nodes/test_data_nodes.py.
+Evidence: tests/server/data_nodes/test_data_nodes.py, tests/server/data_nodes/test_silent_members.py.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requesters import NOT_SENT
 from ostraka.node.tasks.runner import Task
+from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import SHARDED_METHODS, describes_keyspace, keyspace_named_by
@@ -35,8 +36,10 @@ from ostraka.transport.resets import discard_unsent_at_close
 
 CHECK_INTERVAL: Duration = SECOND  # Time between two checks of a connection to a member.
 SILENT_TIMEOUTS = 5  # Election timeouts after which a member that answers no ping counts as lost.
+SILENT_STREAM_CHECKS: Final = 3  # Check intervals of silence after which a failover also ends streams.
 IDLE_TIMEOUT: Final[Duration] = 10 * SECOND  # A connection without calls is closed after this time.
 
+_SILENT: Final = "it does not answer"
 _LOCAL: Final = frozenset(f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Change", "Scan"))
 _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
@@ -79,10 +82,9 @@ class Forwarder:
             upstream.close("this node stops")
 
     def _end_streams(self) -> None:
-        for relay in [running for upstream in self._upstreams.values() for running in upstream.relays]:
-            if METHODS[relay.rpc.call.path].server_streaming:
-                relay.rpc.refuse(SERVER_STOPPED)
-                relay.outgoing.cancel()
+        for relay in [stream for upstream in self._upstreams.values() for stream in upstream.streams()]:
+            relay.rpc.refuse(SERVER_STOPPED)
+            relay.outgoing.cancel()
 
     def _status(self, serve: UnaryHandler, call: ServerCall, message: bytes) -> None:
         """etcd's clients expect the revision of the default keyspace, so they get the status of a member."""
@@ -101,12 +103,11 @@ class Forwarder:
         return serve(call) if _needs_no_member(call) or self._member.host.suspends_all else self._relay(call)
 
     def _relay(self, call: ServerCall, request: bytes | None = None) -> _Relay:
-        target = self._target()
         # The JSON gateway reuses its connections for other clients.
-        key = call.connection, call.client_address, call.server.client_certificate, target
+        key = call.connection, call.client_address, call.server.client_certificate, self._target()
         if key not in self._upstreams:
             self._upstreams[key] = _Upstream(
-                self._member, self._network, target, call, lambda: self._upstreams.pop(key)
+                self._member, self._network, self._target, call, lambda: self._upstreams.pop(key)
             )
         return _Relay(Rpc(self._member, self._member.stats_of(call.path), call, 0), self._upstreams[key], request)
 
@@ -115,7 +116,7 @@ def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metada
     """Let another node answer a unary call, with this additional metadata. The connection ends when it is idle."""
     member = rpc.member
     member.host.links.need(node)
-    upstream = _Upstream(member, network, node, rpc.call, lambda: None)
+    upstream = _Upstream(member, network, lambda: node, rpc.call, lambda: None)
     _Relay(rpc, upstream, message, metadata)
 
 
@@ -142,8 +143,16 @@ class _Upstream(asyncio.Protocol):
     """The connection to a member for one client."""
 
     def __init__(
-        self, member: Member, network: PeerNetwork, target: NodeId, first: ServerCall, on_closed: Callable[[], object]
+        self,
+        member: Member,
+        network: PeerNetwork,
+        current_target: Callable[[], NodeId],
+        first: ServerCall,
+        on_closed: Callable[[], object],
     ) -> None:
+        """`current_target` returns the node that gets new calls. This connection stays with its first result."""
+        target = current_target()
+        self._current_target: Final = current_target
         self._member: Final = member
         self._clock: Final = member.host.clock
         self._client: Final = first.connection
@@ -174,6 +183,9 @@ class _Upstream(asyncio.Protocol):
         self._awaits_response = True
         self.relays[relay] = None
 
+    def streams(self) -> list[_Relay]:
+        return [relay for relay in self.relays if METHODS[relay.rpc.call.path].server_streaming]
+
     def _check(self) -> None:
         now = self._clock.now()
         silence = now - self._heard
@@ -188,9 +200,21 @@ class _Upstream(asyncio.Protocol):
         if not waits or is_piped:
             return
         if silence > max_silence(self._member.group.engine.settings.election_timeout):
-            self.close("it does not answer")
-        elif silence > CHECK_INTERVAL:  # Only a ping can tell an idle watch from a frozen member.
+            self.close(_SILENT)
+            return
+        if silence > CHECK_INTERVAL:  # Only a ping can tell an idle watch from a frozen member.
             self.connection.ping(lambda: None)
+        if silence > SILENT_STREAM_CHECKS * CHECK_INTERVAL and self._current_target() != self.target:
+            self._release_streams()
+
+    def _release_streams(self) -> None:
+        """End the streams whose clients prefer an error to silence, so that they continue at the new target.
+
+        The other calls keep waiting: a write would get an unknown outcome, and not each client resumes a stream.
+        """
+        for relay in self.streams():
+            if requires_leader(relay.rpc.call.head):
+                relay.outgoing.give_up(Status.UNAVAILABLE, _SILENT)
 
     def _write_later(self) -> None:
         self._member.call_last(self._write)

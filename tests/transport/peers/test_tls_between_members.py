@@ -15,10 +15,13 @@ import pytest
 import uvloop
 from msgspec.structs import replace
 from tests.certificates import Authority
+from tests.conftest import replaces_compiled_code
 from tests.transport.peers.pairs import TIMEOUT, RecordingReceiver, hello, listening
 
 from ostraka.server.connections.sockets import bind
 from ostraka.transport.peers.join_query import ask_roster
+from ostraka.transport.peers.network import Channel
+from ostraka.transport.peers.peer_connection import PeerConnection
 from ostraka.transport.peers.tcp import TcpNetwork
 from ostraka.transport.peers.wire import Roster, RosterMember
 from ostraka.transport.tls import Credentials, TlsConfig
@@ -402,3 +405,26 @@ def test_a_member_warns_if_only_its_certificate_for_calls_is_allowed(
     own = authority.issue("own", ["own"])
     Credentials(config(authority, own, client_cert_file=cert, client_key_file=key, **{rule: allowed}))
     assert ("allow the names of both its certificates" in caplog.text) == is_warned
+
+
+@pytest.mark.medium
+@replaces_compiled_code
+def test_a_dial_can_be_cancelled_just_after_its_connection_was_closed(run, authority, monkeypatch):
+    """asyncio closes the transport again, and then it can't be aborted. At a timeout, that would end all dialing."""
+
+    async def scene():
+        tls, made = config(authority, authority.issue("member", ["127.0.0.1"])), PeerConnection.connection_made
+        async with members({1: tls, 2: tls}, "127.0.0.1") as (one, _, _, _):
+            dialer = one._connecting[2, Channel.CONSENSUS]
+
+            def close_and_cancel(connection, transport):
+                made(connection, transport)
+                if connection.is_caller and connection.channel is Channel.CONSENSUS:
+                    connection.close()
+                    dialer.cancel()
+
+            monkeypatch.setattr(PeerConnection, "connection_made", close_and_cancel)
+            await asyncio.wait([dialer], timeout=TIMEOUT)
+            assert dialer.cancelled()
+
+    run(scene)

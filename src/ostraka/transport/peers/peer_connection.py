@@ -125,6 +125,8 @@ class PeerConnection(asyncio.Protocol):
             handshake.refuse(self, "this port requires TLS: begin this member's URL with https:// in all members")
         elif reason := self.network.credentials.rejection_reason(transport):
             handshake.refuse(self, reason)
+        elif self.is_caller and self.network.has_link_to_lower_id(self.peer, self.channel):
+            self.close()  # That member has connected during the dial. To replace its link would lose frames.
         elif self.is_caller:
             handshake.send_hello(self, "")
 
@@ -186,7 +188,7 @@ class PeerConnection(asyncio.Protocol):
         `is_closing` stays false, and each write raises RuntimeError.
         """
         transport, self._transport, self.is_closed_here = self._transport, None, True
-        if transport is not None:
+        if transport is not None and not transport.is_closing():  # asyncio's TLS can't be aborted after two closes.
             transport.abort()
         self.connection_lost(None)
 

@@ -115,6 +115,10 @@ class TcpNetwork:
         self.has_data = lambda: False
         self.start(cast(Receiver, self))  # Without an id of a cluster, no link comes up, so nothing is received.
 
+    def has_link_to_lower_id(self, peer: NodeId, channel: Channel) -> bool:
+        link = self._links.get((peer, channel))
+        return peer < self.hello.member and link is not None and not link.is_closed_here
+
     def has_only_tls(self) -> bool:
         links = [self._links.get((member, Channel.CONSENSUS)) for member in self.members]
         return all(link is not None and link.has_tls for link in links)

@@ -15,7 +15,7 @@ from tests.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-RELEASE_PAGES = ("upgrades", "old-releases")
+RELEASE_PAGES = ("upgrades", "stored-data")
 GUIDES = [
     ROOT / "README.md",
     *(
@@ -98,7 +98,7 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
     found = releases_and_goals(page.read_text())
-    assert not found, "notes on releases belong in docs/operate/old-releases.md"
+    assert not found, "notes on releases belong in docs/operate/stored-data.md"
 
 
 def releases_and_goals(text: str) -> list[str]:
@@ -172,7 +172,7 @@ def test_each_release_in_the_changelog_links_to_its_upgrade_steps() -> None:
     entries = re.findall(r"(?ms)^## (.*?)\n(.*?)(?=^## |\Z)", (ROOT / "CHANGELOG.md").read_text())
     assert len(entries) > 10
     for (release, text), (earlier, _) in pairwise(entries):
-        link = f"docs/operate/old-releases.md#from-{anchor_of(earlier)}"
+        link = f"docs/operate/stored-data.md#from-{anchor_of(earlier)}"
         assert "Before you upgrade" not in text, f"move the steps of {release} to {link}"
         assert "Not released yet" in text or f"({link})" in text, f"{release} needs a link to {link}"
 

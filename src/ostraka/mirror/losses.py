@@ -10,17 +10,11 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.errors import Refused
-from ostraka.mirror import snapshots
-from ostraka.mirror.clusters import OBJECTS
 from ostraka.mirror.copier import Copier
 
 MAX_SHOWN_KEY_BYTES: Final = 100
 MAX_PROBED_OPERATIONS: Final = 100_000  # A higher limit of the mirror is not compared with the source's.
 MAX_PROBED_BYTES: Final = 32 << 20  # The same for the size of requests.
-
-# The defaults of the flags, for a mirror whose release does not report its limits.
-_DEFAULT_REQUEST_BYTES: Final = 3 << 19
-_DEFAULT_TXN_OPS: Final = 128
 
 
 class Losses:
@@ -30,7 +24,7 @@ class Losses:
         """`force`: losses are warnings, and don't prevent the switch."""
         self._copier: Final = copier
         self._force: Final = force
-        self._max_request_bytes = _DEFAULT_REQUEST_BYTES
+        self._max_request_bytes = 0  # The mirror's limit, after `begin`.
         self._too_large: Final[dict[bytes, int]] = {}  # The size of the put of each key that the mirror would refuse.
         self._found_at_start: Final[list[str]] = []
         self._reported: Final[set[str]] = set()
@@ -38,9 +32,9 @@ class Losses:
     async def begin(self) -> None:
         """Make the checks that are too slow for the pause."""
         source = self._copier.source
-        nodes = [node.health for node in await self._copier.target.nodes() if node.health and node.health.max_txn_ops]
-        self._max_request_bytes = min([node.max_request_bytes for node in nodes], default=_DEFAULT_REQUEST_BYTES)
-        operations = min([node.max_txn_ops for node in nodes], default=_DEFAULT_TXN_OPS)
+        nodes = [node.health for node in await self._copier.target.nodes() if node.health]
+        self._max_request_bytes = min(node.max_request_bytes for node in nodes)
+        operations = min(node.max_txn_ops for node in nodes)
         if operations < MAX_PROBED_OPERATIONS and await source.accepts_operations(operations + 1):
             self._found_at_start.append(
                 f"only the source accepts transactions with over {operations} operations: raise the mirror's "
@@ -56,8 +50,6 @@ class Losses:
             self._found_at_start.append(
                 f"the source has deleted {', '.join(deleted)}: in the mirror, too, run `ostraka keyspace delete`"
             )
-        if await source.has_objects() is None and (await snapshots.download(source)).has_objects():
-            self._found_at_start.append(_left_behind([OBJECTS]))
 
     def measure(self, pairs: Iterable[Any], changed: Iterable[bytes] = ()) -> None:
         """Note the pairs that could not be put again. `changed`: the keys whose earlier pairs no longer count."""
@@ -72,7 +64,9 @@ class Losses:
         """Raise Refused with all losses so far, unless the switch is forced."""
         losses = [*self._found_at_start]
         if parts := await self._copier.not_copied():
-            losses.append(_left_behind(parts))
+            losses.append(
+                f"the mirror lacks {', '.join(parts)}: after a switch, save this data before you shut the source down"
+            )
         if self._too_large:
             key, size = max(self._too_large.items(), key=lambda item: item[1])
             losses.append(
@@ -86,7 +80,3 @@ class Losses:
             if loss not in self._reported:
                 self._reported.add(loss)
                 self._copier.report(f"warning: {loss}")
-
-
-def _left_behind(parts: list[str]) -> str:
-    return f"the mirror lacks {', '.join(parts)}: after a switch, save this data before you shut the source down"

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from ostraka.api.monitoring import Health
 from ostraka.database.mirror.actions import CLOSED, OPEN, Switch
-from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.mirror.comparison import Comparison
 from ostraka.mirror.copier import Copier, until_first
 from ostraka.transport import clocks
@@ -97,8 +97,8 @@ class Switchover:
                 await _named(mirror, mirror.settings.copy_changes())
         try:
             async with asyncio.timeout(self._max_pause):
-                if stops_cluster:
-                    await self._wait_for_nodes(lambda health: health.max_request_bytes > 0)
+                if stops_cluster:  # A node that is down fails the switch before it costs a pause.
+                    await self._wait_for_nodes(lambda health: True)
             users = await (self._source if self._target.status.has_own_users else self._target).auth_version()
             copier.report("stopping the source's writes")
             self._stopped_at = time.monotonic()
@@ -121,7 +121,11 @@ class Switchover:
                 await target.send(switch)
         except TimeoutError:
             if self._awaited:
-                raise _unfenced(self._awaited) from None
+                raise NotExecuted(
+                    "these nodes of the source might go on writing to sharded keyspaces or buckets: "
+                    f"{', '.join(self._awaited)}. Start them, or remove them from their cluster. If they are only "
+                    "slow, raise --max-pause"
+                ) from None
             raise NotExecuted(
                 f"it needs more than {self._max_pause:g} s without writes: repeat it under less load, or raise "
                 "--max-pause"
@@ -130,10 +134,7 @@ class Switchover:
     async def _wait_for_nodes(self, is_ready: Callable[[Health], bool]) -> None:
         """Wait for all nodes of the source, if it has data that they can write without the default group."""
         while await self._source.keyspaces() or await self._source.buckets():
-            try:
-                nodes = await self._source.nodes()
-            except NotSupported:
-                raise _unfenced(["all"]) from None
+            nodes = await self._source.nodes()
             self._awaited = [node.name for node in nodes if node.health is None or not is_ready(node.health)]
             if not self._awaited:
                 return
@@ -185,10 +186,3 @@ async def _named(copier: Copier, work: Awaitable[T]) -> T:
         if copier.parent is None:
             raise
         raise NotExecuted(f"keyspace {copier.target.keyspace}: {error}") from None
-
-
-def _unfenced(nodes: list[str]) -> NotExecuted:
-    return NotExecuted(
-        f"these nodes of the source might go on writing to sharded keyspaces or buckets: {', '.join(nodes)}. Start "
-        "them with this version of Ostraka, or remove them from their cluster. If they are only slow, raise --max-pause"
-    )

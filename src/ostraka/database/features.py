@@ -1,7 +1,14 @@
 """The table of features that not every cluster has: the command version of each, and its engines.
 
-Nodes are upgraded one by one, so a feature stays off until all of them know it. Code asks for a feature by its name,
-and never compares versions. The refusals are made from this table.
+Code asks for a feature by its name, and never compares versions. The refusals are made from this table.
+
+Such a check is a *gate*. Gates serve stored data, so they stay when no node of an old release runs any more:
+
+- A gate in the state machine gives a stored log its meaning. A start applies the end of the log again, and each entry
+  must have the reply and the effect that it had in the release that acknowledged it. For example, version 12 refuses a
+  transaction with huge results. Without that gate, a start would lose the puts of one that version 11 has executed.
+- A gate before a proposal waits for the log to reach the feature's version. An old directory starts at its old version,
+  and so does a cluster whose nodes are upgraded one by one.
 
 Design:   docs/decisions/0012-versions-side-by-side.md.
 Evidence: tests/database/test_features.py.

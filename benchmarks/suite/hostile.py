@@ -172,7 +172,7 @@ def peer_lengths() -> Iterator[bytes]:
 
 
 def false_hellos() -> Iterator[bytes]:
-    hello = wire.encode(wire.Hello(wire.MAGIC, 1, 1, 5, 6, 7, "raft", 0))
+    hello = wire.encode(wire.Hello(wire.MAGIC, 2, 2, 5, 6, 7, "raft", 0))
     yield len(hello).to_bytes(4, "big") + hello
 
 

@@ -38,7 +38,7 @@ def test_the_standard_output_depends_only_on_the_seed(capsys: pytest.CaptureFixt
 
 
 def test_a_failed_run_prints_the_command_that_repeats_it(capsys: pytest.CaptureFixture[str]) -> None:
-    failing = ("--workload", f"{__name__}:FailsForOddSeeds", "--misfortunes", "crashes:1,torn-writes")
+    failing = ("--workload", f"{__name__}:FailsForOddSeeds", "--faults", "crashes:1,torn-writes")
     assert main(["simulate", "--seed", "3", *SHORT_RUN, *failing]) == 1
     first = capsys.readouterr().out
     assert "seed 3: FAILED after" in first and "the check fails for seed 3" in first
@@ -74,7 +74,7 @@ def test_an_incomplete_check_has_its_own_exit_code(
     [
         (["--engine", "zab"], "there is no engine 'zab'; there are raft, multipaxos"),
         (["--workload", "tests:Nothing"], "can't load the workload tests:Nothing"),
-        (["--misfortunes", "crashes:9"], "there is no fault 'crashes:9'; there are losses, "),
+        (["--faults", "crashes:9"], "there is no fault 'crashes:9'; there are losses, "),
     ],
 )
 def test_an_error_about_an_unknown_name_lists_the_known_names(

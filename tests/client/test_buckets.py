@@ -99,8 +99,8 @@ async def test_a_scan_continues_its_session():
 
     async def unary(path, request, **options):
         sent.append(request.session)
-        return etcd.BucketScanResponse(session=b"" if request.part else b"new")  # Earlier versions return none.
+        return etcd.BucketScanResponse(session=b"after %d" % len(sent))
 
     session = BucketSession(b"old")
     assert not [pair async for pair in AsyncBucket(SimpleNamespace(unary=unary), "cart", Quorums(), session).scan()]
-    assert (sent[:3], session.token) == ([b"old", b"new", b"new"], b"new")
+    assert (sent[:3], session.token) == ([b"old", b"after 1", b"after 2"], b"after %d" % len(sent))

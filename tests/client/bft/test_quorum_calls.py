@@ -72,7 +72,7 @@ async def test_one_of_four_may_lie_or_say_nothing(tmp_path, other, place):
     replies[place] = other
     cluster = Cluster(tmp_path, *replies)
     if other is malformed:
-        cluster.members[place].status = b"\xff\xff"
+        cluster.members[place].description = b"\xff\xff"
     async with cluster as client:
         assert (await client.put("k", "v")).revision == 3
         for _ in range(3):

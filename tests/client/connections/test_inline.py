@@ -15,9 +15,9 @@ from functools import partial
 from unittest import mock
 
 import msgspec
-import ostraka.blocking
 import pytest
 
+import ostraka.blocking
 from ostraka.api import etcd
 from ostraka.client import Client, threads
 from ostraka.client.collections import search_fields

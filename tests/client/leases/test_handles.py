@@ -363,7 +363,7 @@ def test_an_interrupted_client_stops_its_renewals(client):
 def test_an_interrupted_node_frees_its_directory(client, tmp_path, monkeypatch):
     # An interrupt in the count of its users could leave the idle thread to later tests.
     share = SimpleNamespace(wait=client._thread.wait, leave=lambda: None)
-    monkeypatch.setattr(ostraka.blocking, "ThreadShare", lambda: share)
+    monkeypatch.setattr("ostraka.embed.blocking.ThreadShare", lambda: share)
 
     def program():
         node = ostraka.blocking.Node(data_dir=tmp_path / "node")

@@ -6,6 +6,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,6 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.labs.raft.grader import guard
 from tests.labs.raft.variants import FIRST_VOTE, MUTANTS, ROOT, SOLUTION, changed
-from tests.releases.public_names import public_names
 
 PAGE = (ROOT / "docs/start/write_raft.md").read_text()
 SKELETON = ROOT / "src/ostraka/labs/raft/skeleton.py"
@@ -81,7 +81,7 @@ def test_options_of_another_lab_are_refused(arguments, capsys):
 def test_only_public_names_are_imported(file):
     imports = [each for each in ast.parse(file.read_text()).body if isinstance(each, ast.ImportFrom)]
     [own] = [each for each in imports if each.module.startswith("ostraka")]
-    assert {each.name for each in own.names} <= set(public_names()[own.module])
+    assert {each.name for each in own.names} <= set(import_module(own.module).__all__)
 
 
 @pytest.mark.medium

@@ -135,7 +135,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
     async with running(flags(tmp_path, "m")) as member:
         config, joined = await prepare(flags(tmp_path, "d", f"--join={member.url}"))
         for node, disk, reason in ((5, 5, "does not serve"), (joined.node.id, 5, "is registered for it")):
-            hello = wire.ClientHello(wire.MAGIC, 1, 1, joined.cluster, node, disk, "raft", wire.FOR_CLIENT, "", 99)
+            hello = wire.ClientHello(wire.MAGIC, 2, 2, joined.cluster, node, disk, "raft", wire.FOR_CLIENT, "", 99)
             with pytest.raises(ConnectionRefusedError, match=reason):
                 url = member.config.listen_peer_urls[0]
                 await call_node(0, url, "", hello, Credentials(config.peer_tls))

@@ -155,7 +155,7 @@ class Pair:
         """Returns the function that cancels the opening."""
         user = str(len(self.servers))
         self.servers[user] = server
-        hello = wire.ClientHello(wire.MAGIC, 1, 1, 1, 2, 3, "raft", wire.FOR_CLIENT, user=user)
+        hello = wire.ClientHello(wire.MAGIC, 2, 2, 1, 2, 3, "raft", wire.FOR_CLIENT, user=user)
         return self.further.pipe.open_tunnel(hello, client, client.opened)
 
     def open(self):

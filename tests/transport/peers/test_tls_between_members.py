@@ -103,7 +103,7 @@ def test_members_with_certificates_exchange_frames(run: Callable[[Scene], None],
         async with members({1: tls, 2: tls}) as (one, first, two, second):
             await first.until(lambda: first.up == {2})
             await second.until(lambda: second.up == {1})
-            frames = [bytes([size % 251]) * size for size in (0, 100, 3_000_000, 5)]
+            frames = [bytes([size % 251]) * size for size in (1, 100, 3_000_000, 5)]
             for frame in frames:
                 one.send(2, frame)
                 two.send(1, frame)

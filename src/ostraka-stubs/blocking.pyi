@@ -1,1 +1,0 @@
-from ostraka.embed.blocking import *

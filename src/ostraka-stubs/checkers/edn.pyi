@@ -1,1 +1,0 @@
-from ostraka.checkers.formats.edn import *

@@ -1,1 +1,0 @@
-from ostraka.checkers.search.general_search import *

@@ -1,1 +1,0 @@
-from ostraka.checkers.search.model_search import *

@@ -1,1 +1,0 @@
-from ostraka.checkers.search.written_once import *

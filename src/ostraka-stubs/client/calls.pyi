@@ -1,1 +1,0 @@
-from ostraka.client.connections.calls import *

@@ -1,1 +1,0 @@
-from ostraka.client.bft.quorum_watches import *

@@ -1,1 +1,0 @@
-from ostraka.embed.deploying.deploys import *

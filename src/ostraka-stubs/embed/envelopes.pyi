@@ -1,1 +1,0 @@
-from ostraka.embed.replica.envelopes import *

@@ -1,1 +1,0 @@
-from ostraka.embed.state.fields import *

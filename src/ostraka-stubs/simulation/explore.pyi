@@ -1,1 +1,0 @@
-from ostraka.simulation.tools.explore import *

@@ -1,1 +1,0 @@
-from ostraka.simulation.workloads.own_machine import *

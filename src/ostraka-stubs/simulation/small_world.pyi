@@ -1,1 +1,0 @@
-from ostraka.simulation.tools.small_world import *

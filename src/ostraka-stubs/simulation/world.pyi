@@ -1,1 +1,0 @@
-from ostraka.simulation.cluster.world import *

@@ -1,1 +1,0 @@
-from ostraka.harness.proxies import *

@@ -1,69 +1,87 @@
-"""Users' text at the boundary: one decoder for all text that Ostraka reads, and one escape for text that it shows."""
+"""Users' text at the boundary: one decoder for all text that Ostraka reads, and one escape for text that it shows.
+
+Text is UTF-8. No other encoding is guessed, since a wrong guess silently changes a password or a key. The errors quote
+nothing of the text, which may be secret.
+"""
 
 from __future__ import annotations
 
-import codecs
-import io
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import IO, Final
 
-WIDE_MARKS: Final = {  # UTF-32 comes first, because its mark starts with that of UTF-16.
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-"""The byte order marks of encodings in which ASCII takes more than one byte."""
+from ostraka.errors import ConfigurationError
 
-_AS_WINDOWS_1252: Final = "ostraka.windows-1252"
+_NOT_TEXT: Final = re.compile("[\udc80-\udcff]|\0(?<!..\0)")
+"""The escape of an invalid byte, or a NUL among the first two characters of a line.
+
+UTF-16 without a byte order mark can be valid UTF-8, but it has such NULs. Later in a line, a NUL may be part of a
+recorded value: EDN does not escape it.
+"""
 _CONTROLS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 """Characters that end a line, control a terminal, or change the direction of the following text."""
 
 
-def decode_text(data: bytes, errors: str = _AS_WINDOWS_1252) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32. The text has no byte order marks, and its lines end with line feeds.
+class NotText(ValueError):
+    """Input that is not text in UTF-8."""
 
-    Bytes that are invalid count as Windows-1252. `errors`: another rule for them, as in `bytes.decode`.
+    def __str__(self) -> str:
+        return f"line {self.args[0]}: this is not text in UTF-8: save it as UTF-8"
+
+
+def decode_text(data: bytes, errors: str = "surrogateescape") -> str:
+    """Decode UTF-8. The text has no byte order marks, and its lines end with line feeds. Raises NotText.
+
+    `errors="ignore"` accepts invalid bytes. It suits PEM files, where only comments can have them.
     """
-    text = data.decode(_encoding_of(data), errors)
-    if "\r" in text:
-        text = text.replace("\r\n", "\n").replace("\r", "\n")
-    return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # Concatenated files also have marks inside.
+    return _checked(data.decode("utf-8-sig", errors))
+
+
+def decode_yaml(data: bytes) -> str:
+    """Like `decode_text`, but PyYAML chooses the encoding: YAML may also be UTF-16 with a byte order mark."""
+    from yaml.reader import Reader, ReaderError  # Most clients read no YAML, and start faster without it.
+
+    try:
+        return _checked(data.decode(Reader(data).encoding).removeprefix("\ufeff"))
+    except ReaderError as error:
+        position = error.position
+    decode_text(data)  # It finds the line of an invalid byte. Otherwise PyYAML has refused a control character.
+    raise NotText(data.decode().count("\n", 0, position) + 1)
+
+
+def read_text(path: Path, decode: Callable[[bytes], str] = decode_text) -> str:
+    """The text of a file with settings or keys. Raises ConfigurationError, OSError."""
+    try:
+        return decode(path.read_bytes())
+    except NotText as error:
+        raise ConfigurationError(f"{path}, {error}") from None
 
 
 def read_lines(file: IO[bytes], limit: int = -1) -> Iterator[str]:
     """The lines of a file from its start, as `decode_text` has them, but with only one in memory.
 
-    Raises UnicodeError for invalid bytes, and ValueError for a line with `limit` characters.
+    Raises NotText, and ValueError for a line with `limit` characters.
     """
     file.flush()
-    with open(os.dup(file.fileno()), "rb") as data:  # Closing the wrapper below closes its file.
-        data.seek(0)
-        with io.TextIOWrapper(data, _encoding_of(data.peek(4)), "surrogateescape") as text:
-            while line := text.readline(limit):
-                if len(line) == limit:
-                    raise ValueError(f"the line has {limit} characters or more")
-                line.encode()  # A strict decoder reads ahead, so it would fail at an earlier line.
-                yield line.removeprefix("\ufeff")
+    with open(os.dup(file.fileno()), encoding="utf-8-sig", errors="surrogateescape") as text:
+        text.seek(0)
+        for number, line in enumerate(iter(lambda: text.readline(limit), ""), 1):
+            if _NOT_TEXT.search(line):
+                raise NotText(number)
+            if len(line) == limit:
+                raise ValueError(f"the line has {limit} characters or more")
+            yield line.removeprefix("\ufeff")
 
 
-def _encoding_of(data: bytes) -> str:
-    encoding = next((name for mark, name in WIDE_MARKS.items() if data.startswith(mark)), "utf-8")
-    if encoding == "utf-8" and len(data) > 1 and 0 in data[:2] and max(data[:2]) < 128:  # ASCII in UTF-16.
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
-    return encoding
+def _checked(text: str) -> str:
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    if wrong := _NOT_TEXT.search(text):
+        raise NotText(text.count("\n", 0, wrong.start()) + 1)
+    return text.replace("\n\ufeff", "\n")  # Concatenated files also have marks inside.
 
 
 def printable(text: str) -> str:
     r"""The text on one line, with escapes such as `\n` and `\x1b` in place of control characters."""
     return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
-
-
-def _as_windows_1252(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeDecodeError), "it is only used for decoding"
-    return error.object[error.start : error.end].decode("windows-1252", "replace"), error.end
-
-
-codecs.register_error(_AS_WINDOWS_1252, _as_windows_1252)

@@ -289,7 +289,10 @@ def test_each_missing_or_changed_file_is_found(old, tmp_path, capsys):
             file.unlink() if wrong is None else file.write_bytes(wrong)
             assert main(["backup", "verify", str(copy)]) == 1 and file.name in capsys.readouterr().err
         file.write_bytes(data)
-    (copy / MANIFEST).write_text((copy / MANIFEST).read_text(), "utf-16", newline="\r\n")
+    manifest = (copy / MANIFEST).read_text()
+    (copy / MANIFEST).write_text(manifest, "utf-16")
+    assert main(["backup", "verify", str(copy)]) == 1 and "save it as UTF-8" in capsys.readouterr().err
+    (copy / MANIFEST).write_text(manifest, "utf-8-sig", newline="\r\n")
     assert main(["backup", "verify", str(copy)]) == 0
     (copy / MANIFEST).write_text('{"ostraka_backup": 4}')
     assert main(["backup", "verify", str(copy)]) == 1 and "newer version" in capsys.readouterr().err

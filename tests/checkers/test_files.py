@@ -42,14 +42,8 @@ def changed(**fields: object) -> str:
 
 VARIANTS: dict[str, str | bytes] = {
     "UTF-8 with a byte-order mark": "\ufeff" + LINES,
-    "UTF-16": LINES.encode("utf-16"),
-    "UTF-16 without a byte-order mark": LINES.encode("utf-16-le"),
-    "UTF-16, big-endian, without a byte-order mark": LINES.encode("utf-16-be"),
-    "UTF-32": LINES.encode("utf-32"),
-    "EDN in UTF-16": EDN.encode("utf-16"),
     "gzip": gzip.compress(LINES.encode()),
     "concatenated gzip files": gzip.compress(LINES[:200].encode()) + gzip.compress(LINES[200:].encode()),
-    "gzip of UTF-16": gzip.compress(EDN.encode("utf-16")),
     "bzip2": bz2.compress(LINES.encode()),
     "xz": lzma.compress(LINES.encode()),
     "CRLF": LINES.replace("\n", "\r\n"),
@@ -63,8 +57,7 @@ VARIANTS: dict[str, str | bytes] = {
     "an indented array": json.dumps(EVENTS, indent=4),
     "several arrays": json.dumps(EVENTS[:2]) + json.dumps(EVENTS[2:]),
     "all on one line": LINES.replace("\n", " "),
-    "a comma after each line": LINES.replace("\n", ",\n"),
-    "trailing commas": "[" + LINES.replace("}\n", ",},\n") + "]",
+    "an empty array between others": json.dumps(EVENTS[:2]) + " [ ] " + json.dumps(EVENTS[2:]),
     "JSON text sequences": "".join(f"\x1e{line}\n" for line in LINES.splitlines()),
     "field names in capitals": changed()
     .replace('"type"', '"Type"')
@@ -75,6 +68,7 @@ VARIANTS: dict[str, str | bytes] = {
     "a heading in JSON": '{"run": 2, "database": "etcd"}\n' + LINES,
     "completions that omit a nil value": LINES.replace('"value": null, ', ""),
     "completions that omit a nil value, in EDN": EDN.replace(":value nil, ", ""),
+    "a NUL in an EDN string": EDN.replace(":time 10", ':error "\0"'),
     "unknown fields": changed(node="n1", latency=0.1),
     "spaces around names": LINES.replace('"invoke"', '" invoke "').replace('"value"', '" value"'),
     "printed Python dicts": "".join(f"{event}\n" for event in EVENTS),
@@ -109,6 +103,7 @@ def test_a_variant_is_read_as_the_same_history(name: str) -> None:
     ]
 
 
+NOT_TEXT = "this is not text in UTF-8: save it as UTF-8"
 REFUSED: dict[str, tuple[str | bytes, str]] = {
     "a misspelt type": (
         LINES.replace('"type": "ok"', '"tpye": "ok"', 1),
@@ -133,7 +128,13 @@ REFUSED: dict[str, tuple[str | bytes, str]] = {
     ),
     "a process that is a list": (changed(process=[1]), "line 1: `process` is [1]"),
     "a truncated file": (LINES[:-5], "line 4: "),
-    "an array without its end": ("[" + LINES.replace("\n", ",\n"), "a ] is missing"),
+    "an array without its end": (json.dumps(EVENTS)[:-1], "line 1: Expecting ',' delimiter"),
+    "an array without commas": (f"[{LINES}]", "line 2: Expecting ',' delimiter"),
+    "a comma after each line": (LINES.replace("\n", ",\n"), "line 1: Expecting value"),
+    "a trailing comma": (LINES.replace("3}", "3,}"), "line 4: "),
+    "a line feed in a string": (LINES.replace("é", "\n"), "line 1: Invalid control character"),
+    "a wrong item of an array": (json.dumps([*EVENTS, 7], indent=0), "line 34: an event must be an object"),
+    "two lines before the events": ("A run\nof etcd\n" + LINES, "it begins with 'A run'"),
     "an answer without a call": (LINES.split("\n", 1)[1], "line 2: process 0 has an answer"),
     "a second call before the answer": (
         LINES + LINES.splitlines()[0] + "\n" + LINES.splitlines()[0],
@@ -151,7 +152,11 @@ REFUSED: dict[str, tuple[str | bytes, str]] = {
         "0\t:invoke\t:read\tnil\n0\t:okay\t:read\tnil\n",
         "line 2: this is not an event",
     ),
-    "a file in Latin-1": (LINES.encode("latin-1"), "line 1: this is no text"),
+    "a file in Latin-1": (LINES.encode("latin-1"), f"line 1: {NOT_TEXT}"),
+    "UTF-16": (LINES.encode("utf-16"), f"line 1: {NOT_TEXT}"),
+    "UTF-16 without a byte-order mark": (changed().encode("utf-16-le"), f"line 1: {NOT_TEXT}"),
+    "gzip of UTF-16": (gzip.compress(EDN.encode("utf-16")), f"line 1: {NOT_TEXT}"),
+    "zeros after a crash": (EDN + "\0" * 100, f"line 5: {NOT_TEXT}"),
     "a truncated gzip file": (gzip.compress(LINES.encode())[:-20], "damaged or cut short"),
     "a printed Python object": (str(EVENTS[0]).replace("10", "datetime(1)"), "line 1: this line is not a Python dict"),
     "a deeply nested value": (changed(value=1).replace("1,", "[" * 2000 + "]" * 2000 + ",", 1), "nested too deep"),

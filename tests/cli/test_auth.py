@@ -157,9 +157,9 @@ def test_the_password_is_asked_for_on_the_terminal(secured: list[str], guarded: 
 
 
 def test_a_new_password_can_come_from_standard_input(ours: Command, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sys.stdin", io.StringIO("two words\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"two words\n")))
     assert ours("user", "add", "eve", "--interactive=false") == (0, "User eve created\n")
-    monkeypatch.setattr("sys.stdin", io.StringIO("\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\n")))
     with pytest.raises(SystemExit):
         ours("user", "passwd", "eve", "--interactive=false")
     assert ours("user", "delete", "eve")[0] == 0

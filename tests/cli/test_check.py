@@ -161,7 +161,7 @@ def test_a_binary_file_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture
     (tmp_path / "h").write_bytes(b"\xff\x00")
     assert check([str(tmp_path / "h"), "--model", "register"]) == UNKNOWN
     assert check([str(tmp_path), "--model", "register"]) == UNKNOWN
-    assert "this is no text" in capsys.readouterr().err
+    assert "line 1: this is not text in UTF-8" in capsys.readouterr().err
 
 
 def test_the_format_of_a_history_is_detected_from_its_content(tmp_path: Path) -> None:

@@ -141,7 +141,7 @@ def test_keys_are_issued_and_revoked_without_a_cluster_and_a_new_one_knows_it(mo
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_folders_merge_their_revocations_and_refuse_a_damaged_file(encoding, capsys):
     Path("cluster/n1/revoked-keys").write_text("ann@1=1000000002\r\nbob@1=1000000001\r\n", encoding)
     Path("cluster/admin/revoked-keys").write_text("ann@1=1000000001\nbob@1=1000000003")
@@ -260,10 +260,21 @@ def test_a_given_file_ignores_variables_and_yields_to_options(monkeypatch):
     assert command_parser("get", "").parse_args([]).user == "of" and AsyncClient().endpoints == options.endpoints
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_from_windows_is_read(encoding):
     Path("c.yaml").write_bytes("Endpoints: [a:1, b:2]\r\nuser: zoë\r\npassword: 0123\r\n".encode(encoding))
     assert defaults("c.yaml").items() >= {("endpoints", "a:1,b:2"), ("user", "zoë"), ("password", "0123")}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("name", ["admin/service", "admin/revoked-keys", "pods/ostraka.yaml", "pods/client.yaml"])
+def test_a_file_of_a_set_up_in_another_encoding_is_refused(name, capsys):
+    assert main(["init", "--kubernetes", "data/db", "--dir", "chart"]) == 0
+    values = Path("chart/values.yaml").read_bytes()
+    Path("chart", name).write_bytes("\n# пароль\n".encode("cp1251"))
+    assert main(["init", "--renew", "--dir", "chart"]) == 2
+    assert f"{name}, line 2: this is not text in UTF-8: save it as UTF-8" in capsys.readouterr().err
+    assert Path("chart/values.yaml").read_bytes() == values
 
 
 @pytest.mark.parametrize("text", ["", "password: 'secret", "name: secret", "password: {a: secret}"])

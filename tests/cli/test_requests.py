@@ -104,7 +104,7 @@ def test_a_transaction_from_an_argument_and_from_standard_input(run: Run, monkey
         }
     )
     assert run("txn", document) == (0, "SUCCESS\n\nOK\n")
-    monkeypatch.setattr("sys.stdin", io.StringIO(document))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(document.encode())))
     assert run("txn") == (0, "FAILURE\n\nlock\nme\n\n0\n\nSUCCESS\n\nOK\n")
     rows = [line.split() for line in run("txn", document, "-o", "table")[1].splitlines()]
     assert [row[:2] for row in rows[1:]] == [
@@ -181,7 +181,7 @@ def test_status_names_the_member_its_engine_and_its_version(run):
     assert (name, engine, version) == (found["name"], found["engine"], __version__) and unit in ("bytes", "kB", "MB")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
     lines = "".join(f'{{"key":"{number}","value":"é\u2028\\r\\n"}}\n' for number in range(100, 400))
     lines += '{"key":"empty","value":""}\n{"key_base64":"/w==","value_base64":"gAA="}\n'
@@ -203,7 +203,8 @@ def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
         (b'{"key": "b", "value": 1}', "got `int`"),
         (b'{"key": "Yg==", "value": "MQ==", "mod_revision": 2}', "unknown field"),
         (b'{"key": "b", "value_base64": "?"}', "base64"),
-        (b'{"key": "b", "value": "\xe9"}', "not UTF-8"),
+        (b'{"key": "b", "value": "\xe9"}', "save it as UTF-8"),
+        ('{"key": "b", "value": ""}'.encode("utf-16-le"), "save it as UTF-8"),
         (b'{"key": "b", "val', "truncated"),
     ],
 )

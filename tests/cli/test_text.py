@@ -1,4 +1,4 @@
-"""Users' text stays text in all output, and a file or input means the same in each usual encoding."""
+"""Users' text stays text in all output, and input in another encoding is refused instead of misread."""
 
 import io
 import json
@@ -14,12 +14,19 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
+from ostraka.cli.commands.data.txn import parse_txn
 from ostraka.cli.serve.config_file import read_file
 from ostraka.client import Client
+from ostraka.client.environment import defaults
+from ostraka.errors import ConfigurationError, Refused
 from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.server.auth import jwt_tokens
 from ostraka.server.process import logs
+from ostraka.server.process.membership import members_file
+from ostraka.simulation.tools.shrink import from_file
 from ostraka.transport import keys
+from ostraka.transport.certificates import pem
+from ostraka.transport.certificates.revoked_keys import read_revoked
 
 ODD = "a\x1b[2J\nforged\r\x9b\u202e"
 ESCAPED = r"a\x1b[2J\nforged\r\x9b\u202e"
@@ -28,12 +35,42 @@ CONTROLS = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202e]|^forged", re.MULTILINE)
 SAVED_AS = {
     "mark": lambda text: text.encode("utf-8-sig"),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
-    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "utf-16-be-without-mark": lambda text: text.encode("utf-16-be"),
-    "utf-32": lambda text: text.encode("utf-32"),
     "empty-lines": lambda text: f"{text}\n \n".encode(),
 }
 each_form = pytest.mark.parametrize("save", SAVED_AS.values(), ids=SAVED_AS)
+
+SECRET = "пароль"
+WIDE = ("utf-16", "utf-16-le", "utf-16-be", "utf-32")
+NOT_TEXT = "this is not text in UTF-8: save it as UTF-8"
+WRONG_FORMS = {  # For two lines, of which the first is ASCII: how they are saved, and the first wrong line.
+    "windows-1251": (lambda text: text.encode("cp1251"), 2),
+    "windows-1251-crlf": (lambda text: text.replace("\n", "\r\n").encode("cp1251"), 2),
+    "utf-16-le-without-mark": (lambda text: text.encode("utf-16-le"), 1),
+    "utf-16-be-without-mark": (lambda text: text.encode("utf-16-be"), 1),
+    "utf-16-appended": (lambda text: text.encode() + text.encode("utf-16-le"), 3),
+    "utf-16-cut": (lambda text: text.encode("utf-16")[:-1], 1),
+    "utf-32": (lambda text: text.encode("utf-32"), 1),
+    "zeros": (lambda text: text.encode() + bytes(100), 3),
+}
+YAML_READERS = {
+    "settings": lambda path: read_file(str(path)),
+    "client": lambda path: defaults(str(path)),
+    "scenario": from_file,
+}
+TEXT_READERS = {
+    "cluster-keys": keys.read_cluster_keys,
+    "revoked-keys": lambda path: read_revoked(path.parent),
+    "members": lambda path: members_file.read(path, "token"),
+    "bucket": lambda path: list(bucket_file.read(path)[1]),
+}
+PEM_READERS = {
+    "certificate": lambda path: pem.read_certificates("--flag", path),
+    "private-key": lambda path: pem.read_private_key("--flag", path),
+    "revocations": lambda path: pem.read_revoked("--flag", path),
+    "node-key": keys.read_node_key,
+    "jwt-key": lambda path: jwt_tokens._load(path, jwt_tokens._public_key),
+}
+READERS = YAML_READERS | TEXT_READERS | PEM_READERS
 
 
 @pytest.fixture(scope="module")
@@ -151,7 +188,76 @@ def test_standard_input_means_the_same_in_each_form(odd_cluster, save, monkeypat
     assert sent[-1].password == "pä上word"
 
 
-@pytest.mark.parametrize("save", [*SAVED_AS.values(), lambda text: text.encode("cp1252")], ids=[*SAVED_AS, "cp1252"])
+@pytest.mark.parametrize(
+    ("password", "encoding"),
+    [
+        *[(SECRET + end, "cp1251") for end in ("", "\n")],
+        *[(word + end, name) for word in (SECRET, "secret") for end in ("", "\n", "\r\n") for name in WIDE],
+        ("ぱす\n", "utf-16-le"),  # Its bytes are q0Y0, and only the line feed has a NUL.
+        ("sec\0ret\n", "utf-8"),
+    ],
+)
+def test_a_password_in_another_encoding_is_refused(password, encoding, monkeypatch, capsys):
+    give_input(monkeypatch, password.encode(encoding))
+    with pytest.raises(SystemExit, match="2"):
+        main(["user", "add", "ann", "--interactive=false", "--endpoints=unix://none"])
+    assert re.search(f"error: standard input, line [12]: {NOT_TEXT}; nothing was changed$", capsys.readouterr().err)
+
+
+def test_a_transaction_is_read_in_the_encodings_of_json(monkeypatch, capsys):
+    document = f'{{"success": [\n{{"request_put": {{"key": "k", "value": "{SECRET}"}}}}]}}'
+    for encoding in ("utf-8-sig", *WIDE):
+        assert parse_txn(document.encode(encoding)).success[0].request_put.value == SECRET.encode()
+    give_input(monkeypatch, document.encode("cp1251"))
+    assert main(["txn", "--endpoints=unix://none"]) == 2
+    assert f"standard input, line 2: {NOT_TEXT}" in capsys.readouterr().err
+
+
+def refusal(reader, data, tmp_path):
+    path = tmp_path / reader
+    path.write_bytes(data)
+    with pytest.raises((ConfigurationError, Refused, ValueError)) as error:
+        READERS[reader](path)
+    assert str(path) in str(error.value)
+    return str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("reader", "form"),
+    # A comment in a PEM file may have any encoding in which ASCII stays the same.
+    [(reader, form) for reader in READERS for form in WRONG_FORMS if reader not in PEM_READERS or "1251" not in form],
+)
+def test_a_file_in_another_encoding_is_refused_with_its_line_but_not_its_text(reader, form, tmp_path):
+    save, line = WRONG_FORMS[form]
+    second = json.dumps({"ostraka_bucket_backup": 1, "bucket": {}, "password": f"secret {SECRET}"}, ensure_ascii=False)
+    error = refusal(reader, save(f" \n{second}\n"), tmp_path)
+    assert f"line {line}: {NOT_TEXT}" in error and "secret" not in error.replace(str(tmp_path), "")
+
+
+@pytest.mark.parametrize("reader", TEXT_READERS | PEM_READERS)
+def test_only_yaml_may_be_utf_16(reader, tmp_path):
+    assert f"line 1: {NOT_TEXT}" in refusal(reader, "text\n".encode("utf-16"), tmp_path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_yaml_may_be_utf_16_with_a_mark(encoding, tmp_path):
+    (tmp_path / "file").write_bytes(f"\ufeff# 上\r\npassword: {SECRET}\r\n".encode(encoding))
+    assert defaults(str(tmp_path / "file"))["password"] == SECRET
+
+
+@pytest.mark.parametrize("reader", YAML_READERS)
+def test_a_control_character_in_yaml_is_refused_with_its_line(reader, tmp_path):
+    assert f"line 2: {NOT_TEXT}" in refusal(reader, f"# {SECRET * 9}\nname: \x1b\n\n".encode(), tmp_path)
+
+
+@pytest.mark.parametrize("reader", ["settings", "client"])
+@pytest.mark.parametrize("value", ["secret: x", "*secret", "@secret"])
+def test_invalid_yaml_is_refused_with_its_line_but_not_its_text(reader, value, tmp_path):
+    error = refusal(reader, f"name: a\npassword: {value}\n".encode(), tmp_path).replace(str(tmp_path), "")
+    assert "invalid YAML in line 2" in error and "secret" not in error
+
+
+@each_form
 def test_settings_and_keys_mean_the_same_in_each_form(save, tmp_path):
     def resaved(path, comment="# Grüße\n"):
         path.write_bytes(save(comment + path.read_text()))

@@ -51,6 +51,6 @@ def test_only_the_secret_url_has_the_rights_and_an_ended_token_is_replaced(url, 
     assert read(base, "certificate") == (200, ["aGVsbG8="])
     assert read(base[:-1], "certificate") == read(base.rpartition("/")[0], "certificate") == (403, [])
     assert read(base, "") == (400, [])
-    monkeypatch.setattr("sys.stdin", io.StringIO("secret\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
     assert run("user passwd root --interactive=false") == 0  # This ends root's tokens.
     assert read(base, "certificate") == (200, ["aGVsbG8="])

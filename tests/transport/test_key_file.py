@@ -20,7 +20,7 @@ def test_the_ids_never_change_and_depend_on_the_meaning_alone(tmp_path):
     file = read(tmp_path, LINES)
     assert (file.cluster_id, file.member_ids()["n1"]) == (0xE358C40D4C8D48C1, 0xD2361F225E5C96A)
     edited = ["# Ours.", "", *[f" {each.replace('=', ' = ').replace('0a', '0A')}\t" for each in reversed(LINES)]]
-    for encoding in ("utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         assert read(tmp_path, edited, "\r\n", encoding).cluster_id == file.cluster_id
 
 

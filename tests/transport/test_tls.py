@@ -74,13 +74,13 @@ def as_windows_saves_it(data: bytes) -> bytes:
     [
         lambda cert, key, ca: (cert, key),
         lambda cert, key, ca: (as_windows_saves_it(cert), as_windows_saves_it(key)),
-        lambda cert, key, ca: (("\ufeff" + cert.decode()).encode("utf-16-le"), key),
+        lambda cert, key, ca: (b"# M\xfcller\n" + cert, b"# M\xfcller\n" + key),
         lambda cert, key, ca: (b"the server's:\n" + cert + b"\nand its CA:\n" + ca, b"# secret\n" + key),
         lambda cert, key, ca: (ca + cert, key),
         lambda cert, key, ca: (key + cert, cert + key),
         lambda cert, key, ca: (cert.replace(b"\n", b"\n    "), key),
     ],
-    ids=["plain", "Windows", "UTF-16", "comments", "CA first", "one file for both", "indented"],
+    ids=["plain", "Windows", "Latin-1", "comments", "CA first", "one file for both", "indented"],
 )
 def test_certificate_files_are_read_as_people_save_them(authority: Authority, tmp_path: Path, saved: Any) -> None:
     cert, key = (path.read_bytes() for path in authority.issue("server", ["localhost"]))

@@ -185,7 +185,7 @@ def node(folder, monkeypatch):
 
 
 def test_the_commands_for_a_node(run, node, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("a new password\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"a new password\n")))
     Path("keys.jsonl").write_text('{"key": "c", "value": "3"}\n')
     run(ONE_NODE, endpoint=node.endpoint, peer=node.peer_url)
     node.kill()

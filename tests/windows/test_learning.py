@@ -98,7 +98,7 @@ def test_a_reader_may_close_the_pipe():
         assert simulation.stderr.read() == b""
 
 
-@pytest.mark.parametrize(("encoding", "read", "code"), [("utf-8-sig", "Łódź", 0), ("utf-16", "東京", 1)])
+@pytest.mark.parametrize(("encoding", "read", "code"), [("utf-8-sig", "Łódź", 0), ("utf-8", "東京", 1)])
 def test_a_history_is_checked_as_powershell_saves_it(launch, folder, encoding, read, code):
     events = [("invoke", "write", "Łódź"), ("ok", "write", "Łódź"), ("invoke", "read", None), ("ok", "read", read)]
     lines = [

@@ -16,7 +16,7 @@ from google.protobuf.json_format import MessageToDict, ParseError
 from ostraka.api import etcd
 from ostraka.api.protobuf_json import parse_message
 from ostraka.errors import Refused
-from ostraka.text import read_lines
+from ostraka.text import NotText, read_lines
 
 FORMAT: Final = 1
 SUFFIX: Final = ".jsonl"
@@ -62,6 +62,8 @@ def _messages(path: Path) -> Iterator[Any]:
                 last, count = following, count + 1
             if last["keys"] == count:
                 return
+    except NotText as error:
+        raise Refused(f"{path}, {error}, or use another backup; nothing was written") from None
     except (ValueError, TypeError, KeyError, ParseError, RecursionError):
         pass
     raise Refused(f"{path} is no complete backup of a bucket: use another one; nothing was written")

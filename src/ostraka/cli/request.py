@@ -38,7 +38,7 @@ from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Tls
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.model.printed_ids import SIGNED_IDS, read_id
-from ostraka.text import WIDE_MARKS, decode_text, printable
+from ostraka.text import printable
 
 DEFAULT_TIMEOUT = 5.0  # Seconds to wait for a reply.
 RECONNECT_PAUSE = 0.1  # Seconds between two attempts to connect.
@@ -89,18 +89,6 @@ def print_reply(options: argparse.Namespace, reply: Any, plain: Callable[[Any], 
     columns, rows = table
     document = as_dict(reply) if options.output else None
     print_as(options.output, plain(reply), columns, rows(reply), document, options.hex)
-
-
-def read_input(first_line: bool = False) -> str:
-    """The text on standard input, or its first line. Bytes that are not UTF-8 stay as they are."""
-    data = sys.stdin.readline().encode("utf-8", "surrogateescape")
-    if data.startswith(tuple(WIDE_MARKS)) or b"\0" in data or not first_line:  # In UTF-16, no single byte ends a line.
-        data += sys.stdin.read().encode("utf-8", "surrogateescape")
-    try:
-        text = decode_text(data, "surrogateescape")
-    except UnicodeDecodeError:
-        text = decode_text(data)
-    return text.partition("\n")[0] if first_line else text
 
 
 def is_confirmed(question: str, in_scripts: bool = True) -> bool:

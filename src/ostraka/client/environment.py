@@ -11,7 +11,7 @@ from typing import Final
 from ostraka.client.address import parse_address
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR
-from ostraka.text import decode_text
+from ostraka.text import decode_yaml, read_text
 
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:2379"
 ENDPOINTS_VARIABLE: Final = "OSTRAKA_ENDPOINTS"
@@ -82,7 +82,7 @@ def _read_file(path: Path) -> dict[str, str]:
     import yaml  # Most clients have no file, and start faster without it.
 
     try:
-        document = yaml.load(decode_text(path.read_bytes()), yaml.BaseLoader)  # All scalars are text.
+        document = yaml.load(read_text(path, decode_yaml), yaml.BaseLoader)  # All scalars are text.
     except (OSError, yaml.YAMLError, RecursionError) as error:
         line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1  # The error's text may quote a password.
         cause = error.strerror if isinstance(error, OSError) else f"invalid YAML in line {line}"

@@ -23,7 +23,7 @@ import msgspec
 
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import NodeId
-from ostraka.text import decode_text
+from ostraka.text import read_text
 
 MADE_BY: Final = "`ostraka keys init DIR NAME…` makes the keys of a cluster, and `ostraka keys new` a single one"
 
@@ -60,7 +60,7 @@ def _id_of(content: object) -> int:
 def read_key_file(path: Path) -> KeyFile:
     """Read the file. Raises ConfigurationError."""
     try:
-        text = decode_text(path.read_bytes())
+        text = read_text(path)
     except OSError as error:
         raise ConfigurationError(f"--cluster-keys: {path} can't be read: {error}; {MADE_BY}") from error
     members: dict[str, bytes] = {}

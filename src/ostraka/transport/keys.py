@@ -9,6 +9,7 @@ import os
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -30,7 +31,7 @@ from ostraka.model.requests import KEY_BYTES
 from ostraka.system.files import open_file, replace
 from ostraka.system.locks import locked_directory
 from ostraka.system.users import is_exposed, protect_directory
-from ostraka.text import decode_text
+from ostraka.text import decode_text, read_text
 from ostraka.transport.key_file import MADE_BY, read_key_file
 
 CLUSTER_KEYS_FILE: Final = "cluster.pub"
@@ -139,7 +140,7 @@ def add_key(directory: Path, name: str) -> bytes:
 
 def _add_key(directory: Path, name: str) -> bytes:
     public = directory / CLUSTER_KEYS_FILE
-    text, key_file = decode_text(public.read_bytes()), read_key_file(public)
+    text, key_file = read_text(public), read_key_file(public)
     if key_file.is_bootstrap_file:
         raise ConfigurationError(f"{public} is a bootstrap file, which never changes: use `ostraka keys new`")
     if name in key_file.members:
@@ -166,7 +167,7 @@ def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
     """Read the private key of a member or a user. Raises ConfigurationError."""
     try:
         status = path.stat()
-        data = decode_text(path.read_bytes()).encode()
+        data = read_text(path, partial(decode_text, errors="ignore")).encode()
     except OSError as error:
         raise ConfigurationError(f"{option}: {path} can't be read: {error.strerror}; {MADE_BY}") from error
     try:

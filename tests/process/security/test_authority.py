@@ -271,7 +271,7 @@ def test_a_user_needs_its_keyspace_gets_a_password_and_is_named_when_its_certifi
     init("--add-user shop --prefix /shop/ --keyspace default")
     assert is_served(N1, "shop")
 
-    monkeypatch.setattr("sys.stdin", io.StringIO("secret\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
     assert run("user passwd root --interactive=false") == 0
     assert main(["put", "other", "1", "--config=cluster/shop/client.yaml", "--user=root:secret"]) == 0
 

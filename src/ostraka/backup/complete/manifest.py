@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ostraka.backup.complete.locations import Archived, Location, in_parallel
 from ostraka.database.commands import Series
 from ostraka.errors import Corruption, NewerFormat, StorageError
-from ostraka.text import decode_text
+from ostraka.text import NotText, decode_text
 
 FORMAT: Final = 1
 SECOND_FORMAT: Final = 2  # Only for scheduled and incomplete backups, so that earlier releases read all others.
@@ -199,11 +199,14 @@ def _digest(fields: msgspec.Struct) -> str:
 
 def read_manifest(location: Location, name: str) -> Manifest:
     """Raises Corruption, NewerFormat, OSError."""
-    text = decode_text(location.read(name))
+    data = location.read(name)
     try:
+        text = decode_text(data)
         if msgspec.json.decode(text, type=_Format).ostraka_backup > NEWEST_FORMAT:
             raise NewerFormat("a newer version of Ostraka has saved this backup: use that version")
         manifest = msgspec.json.decode(text, type=Manifest)
+    except NotText as error:
+        raise Corruption(f"{name}, {error}, or use another backup") from None
     except (msgspec.DecodeError, RecursionError) as error:
         raise Corruption(f"{name} is damaged, or belongs to no backup: {error}; use another backup") from None
     if manifest != manifest.sealed():

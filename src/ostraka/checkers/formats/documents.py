@@ -1,4 +1,4 @@
-"""Readers for files with recorded histories: JSON and printed Python dicts, in several encodings and compressions.
+"""Readers for files with recorded histories: JSON and printed Python dicts, which may be compressed.
 
 Each map is returned with its offset: the number of characters before it in the text.
 """
@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ostraka.text import decode_text
+from ostraka.text import NotText, decode_text
 
 
 class DocumentError(ValueError):
@@ -39,10 +39,9 @@ def text_of(data: bytes) -> str:
         if data.startswith(mark):
             raise DocumentError(f"this is compressed as {name}: unpack it first")
     try:
-        return decode_text(data, "strict")  # A guess could make two different values equal.
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise DocumentError(f"line {line}: this is no text ({error}): save it as UTF-8") from error
+        return decode_text(data)
+    except NotText as error:
+        raise DocumentError(str(error)) from None
 
 
 def line_at(text: str, offset: int) -> int:
@@ -50,8 +49,8 @@ def line_at(text: str, offset: int) -> int:
     return text.count("\n", 0, offset) + 1
 
 
-_SEPARATOR: Final = re.compile(r"[\s,\x1e]*+([\[\]]?)")
-_TRAILING_COMMA: Final = re.compile(r'("[^"\\]*+(?:\\.[^"\\]*+)*+")|,(?=\s*[\]}])', re.DOTALL)
+_SPACE: Final = re.compile(r"[\s\x1e]*")  # RFC 7464 puts \x1e before each document.
+_BEFORE_ITEM: Final = re.compile(r"\s*[\[,]\s*")
 
 
 def _number(text: str) -> int | float:
@@ -61,41 +60,38 @@ def _number(text: str) -> int | float:
 
 
 def from_json(text: str) -> Iterator[tuple[dict[str, Any], int]]:
-    """The objects of a JSON text: JSON Lines, arrays, or objects one after another. Extra commas are ignored.
-
-    Raises DocumentError.
-    """
-    read = json.JSONDecoder(parse_float=_number, strict=False).raw_decode
-    opened: int | None = None  # The offset after the [ of the current array.
-    unchanged, offset = True, 0
-    while True:
-        separator = _SEPARATOR.match(text, offset)
-        assert separator is not None, "it matches anything"
-        offset = separator.end()
-        if separator[1]:
-            if (separator[1] == "[") == (opened is not None):
-                raise DocumentError(f"line {line_at(text, offset)}: {separator[1]} is not expected here")
-            opened = offset if separator[1] == "[" else None
-            continue
-        if offset == len(text):
-            if opened is not None:
-                raise DocumentError(f"line {line_at(text, offset)}: the text ends within the array: a ] is missing")
-            return
-        try:
-            document, end = read(text, offset)
-        except (json.JSONDecodeError, RecursionError) as error:
-            if unchanged:  # Replace trailing commas by blanks, so that all offsets stay the same.
-                text, unchanged = _TRAILING_COMMA.sub(lambda comma: comma[1] or " ", text), False
-                continue
-            where = error.pos if isinstance(error, json.JSONDecodeError) else offset
-            why = error.msg if isinstance(error, json.JSONDecodeError) else "this is nested too deep"
-            raise DocumentError(f"line {line_at(text, where)}: {why}") from error
+    """The objects of a JSON text: JSON Lines, arrays, or objects one after another. Raises DocumentError."""
+    for document, offset in _json_values(text):
         if not isinstance(document, dict):
             raise DocumentError(
                 f"line {line_at(text, offset)}: an event must be an object, not {json.dumps(document)[:60]}"
             )
         yield document, offset
-        offset = end
+
+
+def _json_values(text: str) -> Iterator[tuple[Any, int]]:
+    """The documents of a JSON text, and in place of an array its items. Raises DocumentError."""
+    read = json.JSONDecoder(parse_float=_number).raw_decode
+    end = 0
+    while (offset := _skip(_SPACE, text, end)) < len(text):
+        try:
+            document, end = read(text, offset)
+        except json.JSONDecodeError as error:
+            raise DocumentError(f"line {error.lineno}: {error.msg}") from error
+        except RecursionError as error:
+            raise DocumentError(f"line {line_at(text, offset)}: this is nested too deep") from error
+        if not isinstance(document, list):
+            yield document, offset
+            continue
+        for item in document:
+            offset = _skip(_BEFORE_ITEM, text, offset)
+            yield item, offset
+            _, offset = read(text, offset)  # Only reading an item again tells where it ends.
+
+
+def _skip(pattern: re.Pattern[str], text: str, offset: int) -> int:
+    match = pattern.match(text, offset)
+    return match.end() if match else offset
 
 
 def from_python(text: str) -> Iterator[tuple[dict[Any, Any], int]]:

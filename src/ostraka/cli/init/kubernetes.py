@@ -9,12 +9,11 @@ from typing import Final, NamedTuple
 
 import yaml
 
-from ostraka.cli.init.certificates import Files
 from ostraka.cli.init.folders import ADMIN, NODE_FILE, Issuer, write_file, write_folder
 from ostraka.cli.init.settings_file import read_value
 from ostraka.cli.printing import shell_word
 from ostraka.errors import ConfigurationError
-from ostraka.text import decode_text
+from ostraka.text import decode_yaml, read_text
 
 PODS: Final = "pods"  # The folder of all nodes.
 VALUES_FILE: Final = "values.yaml"
@@ -58,7 +57,8 @@ def create(directory: Path, issuer: Issuer, release: Release) -> None:
     pods = issuer.pods(release.name, nodes, [*services, *aliases, "localhost", "127.0.0.1"])
     pods |= {name: admin[name] for name in _ROOT_FILES}
     files = {f"{top}/{name}": data for top, folder in ((ADMIN, admin), (PODS, pods)) for name, data in folder.items()}
-    write_folder(directory, files | {VALUES_FILE: _values("/".join(release), pods)})
+    values = _values("/".join(release), {name: data.decode() for name, data in pods.items()})
+    write_folder(directory, files | {VALUES_FILE: values})
     print(f"Keep {directory} private: it has the keys of the CAs and of root. Install the chart:")
     _print_helm("install", directory, release, "--create-namespace")
     print("For commands on this machine, such as --add-user, run:")
@@ -88,7 +88,7 @@ def update_values(directory: Path, release: Release) -> None:
     for name in _ROOT_FILES:
         write_file(directory / PODS / name, (directory / ADMIN / name).read_bytes())
     path = directory / VALUES_FILE
-    files = {file.name: file.read_bytes() for file in (directory / PODS).glob("[!.]*") if file.is_file()}
+    files = {file.name: read_text(file, decode_yaml) for file in (directory / PODS).glob("[!.]*") if file.is_file()}
     values = _values("/".join(release), files)
     if not path.exists() or path.read_bytes() != values:
         write_file(path, values)
@@ -96,9 +96,9 @@ def update_values(directory: Path, release: Release) -> None:
         _print_helm("upgrade", directory, release, "--reuse-values")
 
 
-def _values(release: str, files: Files) -> bytes:
+def _values(release: str, files: dict[str, str]) -> bytes:
     values = {
-        "init": {"release": release, "files": {name: decode_text(data) for name, data in files.items()}},
+        "init": {"release": release, "files": files},
         "global": {"ostrakaInit": release},  # It reaches a subchart, which can then tell that it lacks `init`.
     }
     return f"# `ostraka init` rewrites this file from the folder {PODS}.\n{yaml.safe_dump(values)}".encode()

@@ -17,7 +17,7 @@ import yaml
 
 from ostraka.cli.serve.config_file import FREE_TEXTS, NULL
 from ostraka.errors import ConfigurationError
-from ostraka.text import decode_text
+from ostraka.text import decode_yaml, read_text
 
 
 class SettingsFile:
@@ -27,7 +27,7 @@ class SettingsFile:
         """Raises ConfigurationError, OSError."""
         self.path: Final = path
         self._data: Final = path.read_bytes()
-        self._text: Final = decode_text(self._data)
+        self._text: Final = read_text(path, decode_yaml)
         self._settings: Final = self._parse(self._text)
 
     def items(self, name: str) -> list[str]:
@@ -81,7 +81,7 @@ class SettingsFile:
 
 def read_value(path: Path) -> str:
     """The only value in a file; "" if it has none, or is missing. Raises ConfigurationError, OSError."""
-    document = _compose(path, decode_text(path.read_bytes())) if path.exists() else None
+    document = _compose(path, read_text(path, decode_yaml)) if path.exists() else None
     if document is None:
         return ""
     if not isinstance(document, yaml.ScalarNode) or len(document.value.split()) > 1:
@@ -95,7 +95,7 @@ def merged(own: bytes, shared: bytes) -> bytes:
     Values are copied as the parser's nodes. As Python's values, the token 0123 would become the number 83.
     """
     document = yaml.compose(own, yaml.SafeLoader)
-    additional = yaml.compose(decode_text(shared), yaml.SafeLoader)
+    additional = yaml.compose(decode_yaml(shared), yaml.SafeLoader)
     if isinstance(additional, yaml.MappingNode):
         _update(document, additional)
     return str(yaml.serialize(document, allow_unicode=True)).encode()

@@ -15,7 +15,7 @@ from ostraka.cli.serve.flags import KINDS, Kind
 from ostraka.cli.serve.settings import Setting, suggestion
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR
-from ostraka.text import decode_text
+from ostraka.text import decode_yaml, read_text
 
 SECTIONS = {
     "client-transport-security": "",
@@ -32,12 +32,13 @@ BOOLEAN_WORDS = {"yes": "true", "on": "true", "no": "false", "off": "false"}  # 
 def read_file(path: str) -> dict[str, Setting]:
     """The settings in a configuration file. Raises ConfigurationError."""
     try:
-        with open(path, "rb") as file:
-            document = yaml.compose(decode_text(file.read()), Loader=yaml.SafeLoader)
+        document = yaml.compose(read_text(Path(path), decode_yaml), Loader=yaml.SafeLoader)
     except OSError as error:
         raise ConfigurationError(f"--config-file {path} can't be read: {error.strerror}") from error
     except yaml.YAMLError as error:
-        raise ConfigurationError(f"--config-file {path} is not a YAML map of settings: {error}") from error
+        mark = getattr(error, "problem_mark", None)  # The error's text may quote a password.
+        place = f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise ConfigurationError(f"--config-file {path} is not a YAML map of settings: invalid YAML{place}") from None
     except RecursionError:
         raise ConfigurationError(f"--config-file {path} is nested too deeply for a YAML map of settings") from None
     if document is None or document.tag == NULL:

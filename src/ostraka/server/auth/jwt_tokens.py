@@ -152,7 +152,7 @@ def _read(path: Path) -> bytes:
 
 def _load(path: Path, parse: Callable[[bytes], Any]) -> Any:
     try:
-        return parse(decode_text(_read(path)).encode())
+        return parse(decode_text(_read(path), "ignore").encode())
     except (ValueError, TypeError) as error:
         raise ConfigurationError(
             f"--auth-token: {path} has no key in PEM format without a password ({error}); give another file"

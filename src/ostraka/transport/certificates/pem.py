@@ -22,12 +22,13 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
 from ostraka.errors import ConfigurationError
-from ostraka.text import decode_text
+from ostraka.text import NotText, decode_text
 
 _KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
-_SEQUENCE: Final = rb"\x30(?:[\x00-\x7f]|\x81.|\x82..|\x83...)"  # The tag and the length, in DER format.
+_SEQUENCE: Final = rb"\x30(?:[\x00-\x7f]|\x81.|\x82..|\x83...|\x84....)"  # The tag and the length, in DER format.
 _BEFORE_SERIAL_NUMBER: Final = re.compile(2 * _SEQUENCE + rb"(?:\xa0\x03\x02\x01.)?\x02([\x01-\x7f])", re.DOTALL)
 """The beginning of a certificate. Its last byte is the length of the serial number. (RFC 5280 §4.1)"""
+_DER_LIST: Final = re.compile(2 * _SEQUENCE, re.DOTALL)  # The beginning of a revocation list. (RFC 5280 §5.1)
 _SHARED_MEMORY: Final = "/dev/shm"
 
 CertificateId = tuple[str, int]
@@ -74,8 +75,9 @@ def _read(flag: str, path: Path) -> bytes:
 
 
 def _plain_lines(data: bytes) -> bytes:
-    """The lines of a file, without byte order marks and indentation. Joined files have a mark in each part."""
-    return "".join(line.strip() + "\n" for line in decode_text(data).replace("\ufeff", "").splitlines()).encode()
+    """The lines of a file, without byte order marks and indentation. Raises NotText."""
+    text = decode_text(data, "ignore").replace("\ufeff", "")  # Joined files have a mark in each part.
+    return "".join(line.strip() + "\n" for line in text.splitlines()).encode()
 
 
 def _blocks(data: bytes, label: bytes) -> list[bytes]:
@@ -106,7 +108,10 @@ def parse_certificates(text: bytes) -> list[Certificate]:
 
 def read_private_key(flag: str, path: Path) -> CertificateIssuerPrivateKeyTypes:
     """The private key in a PEM file. Raises ConfigurationError."""
-    match = _KEY.search(_plain_lines(_read(flag, path)))
+    try:
+        match = _KEY.search(_plain_lines(_read(flag, path)))
+    except NotText as error:
+        raise ConfigurationError(f"{flag}: {path} has no private key in PEM format ({error})") from None
     if match is None:
         raise ConfigurationError(
             f"{flag}: {path} has no private key in PEM format: it must contain a block that begins with "
@@ -216,7 +221,8 @@ def read_revoked(flag: str, path: Path) -> frozenset[CertificateId]:
     data = _read(flag, path)
     revoked = set()
     try:
-        for crl in map(x509.load_der_x509_crl, _blocks(data, b"X509 CRL") or [data]):
+        blocks = [] if _DER_LIST.match(data) else _blocks(data, b"X509 CRL")
+        for crl in map(x509.load_der_x509_crl, blocks or [data]):
             issuer = _name_key(crl.issuer)
             revoked |= {(issuer, entry.serial_number) for entry in crl}
     except (ValueError, x509.InvalidVersion) as error:

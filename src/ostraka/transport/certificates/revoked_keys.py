@@ -8,7 +8,7 @@ from typing import Final
 from ostraka.database.access.revocations import RECORD, Minimums, as_records, merged
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile
-from ostraka.text import decode_text
+from ostraka.text import read_text
 
 REVOKED_FILE: Final = "revoked-keys"
 
@@ -16,7 +16,7 @@ REVOKED_FILE: Final = "revoked-keys"
 def read_revoked(folder: Path) -> dict[str, int]:
     """The minimums that a folder records. Raises ConfigurationError, OSError."""
     path = folder / REVOKED_FILE
-    records = decode_text(path.read_bytes()).split() if path.exists() else []
+    records = read_text(path).split() if path.exists() else []
     if not all(map(RECORD.fullmatch, records)):
         raise ConfigurationError(f"{path} is damaged: replace it by that of the folder admin, or of another node")
     return merged({}, records)

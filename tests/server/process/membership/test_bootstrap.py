@@ -315,5 +315,5 @@ def test_a_restart_refuses_a_founding_file_that_would_have_no_effect(tmp_path, f
         config.cluster_keys.write_text(plain + edit)
         with pytest.raises(WrongIdentity, match=f"began with {began_with}"):
             load_or_create_identity(config, disk, Random(2), None, keys)
-    config.cluster_keys.write_text(f"# A comment.\n{first}{plain}", encoding="utf-16")
+    config.cluster_keys.write_text(f"# A comment.\n{first}{plain}", encoding="utf-8-sig")
     assert load_or_create_identity(config, disk, Random(2), None, keys) == (identity, birth)

@@ -8,9 +8,12 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+import re
+import sys
 from base64 import b64encode
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from io import BufferedReader
+from typing import Any, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
@@ -24,18 +27,19 @@ from ostraka.cli.request import (
     call_when_ready,
     command_parser,
     print_error,
-    read_input,
     send_request,
 )
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.database.access.users import stored_key
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, Refused, Unauthenticated
+from ostraka.text import NotText, decode_text
 
 NO_ROOT_ROLE: Final = "root user does not have root role"
 _SERVICE: Final = "/etcdserverpb.Auth/"
 _FIRST_KEY: Final = b"\0"  # The first possible key.
 _OPEN_END: Final = b"\0"  # As the end of a range: all keys from the first one on.
+_CONTROLS: Final = re.compile(r"[\x00-\x08\x0b-\x1f]")  # In UTF-16, a Cyrillic or Greek word has these, and no NUL.
 
 
 def _change(
@@ -134,13 +138,29 @@ def _add_credential_options(parser: argparse.ArgumentParser) -> None:
 def _new_password(parser: argparse.ArgumentParser, options: argparse.Namespace, name: str) -> str:
     """The new password of a user, from the terminal or from standard input."""
     if options.interactive == "false":
-        password = read_input(first_line=True)
+        try:
+            password = _password_from_input()
+        except NotText as error:
+            parser.error(f"standard input, {error}; nothing was changed")
     else:
         password = ask_password(parser, f"Password of {name}: ", "--interactive=false, and the password as input")
         if password and password != ask_password(parser, f"Type password of {name} again for confirmation: "):
             parser.error("the two passwords differ; nothing was changed")
     if not password:
         parser.error("the password is empty; nothing was changed")
+    return password
+
+
+def _password_from_input() -> str:
+    """The first line of standard input. Raises NotText."""
+    stream = cast(BufferedReader, sys.stdin.buffer)
+    # Check all that has arrived: in UTF-16, the first NUL may follow the line feed. But wait only for one line.
+    data = stream.read1()
+    if not data.endswith(b"\n"):
+        data += stream.readline()
+    password = decode_text(data).partition("\n")[0]
+    if _CONTROLS.search(password):
+        raise NotText(1)
     return password
 
 

@@ -27,7 +27,7 @@ from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_par
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
-from ostraka.text import read_lines
+from ostraka.text import NotText, read_lines
 
 MAX_LINE_CHARACTERS: Final = 64 << 20
 FAILURES: Final = (OstrakaError, OSError, sqlite3.Error)
@@ -143,8 +143,8 @@ def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
                     raise ValueError("the key is empty")
                 yield None if line.lease else etcd.KeyValue(key=key, value=value)
             number += 1
-    except UnicodeError:
-        raise Refused(f"{name}, line {number}: this is not UTF-8: convert the file; nothing was written") from None
+    except NotText as error:
+        raise Refused(f"{name}, {error}; nothing was written") from None
     except (ValueError, msgspec.DecodeError) as error:
         raise Refused(
             f'{name}, line {number}: {error}: give one object with strings in each line, such as {{"key": "a", '

@@ -23,9 +23,9 @@ from ostraka.cli.request import (
     add_keyspace_option,
     command_parser,
     key_value_lines,
-    read_input,
     send_request,
 )
+from ostraka.text import NotText
 
 EXAMPLE = """\
 example: create the key "lock" if it does not exist; else print its value:
@@ -59,16 +59,16 @@ def txn(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     # The document is UTF-8, whatever the terminal's encoding is.
     argument = os.fsencode(options.document).decode("utf-8", "surrogateescape")
-    text = read_input() if argument == "-" else argument.removeprefix("\ufeff")
+    document = sys.stdin.buffer.read() if argument == "-" else argument.removeprefix("\ufeff")
     try:
-        request = parse_txn(text, options.base64)
+        request = parse_txn(document, options.base64)
     except ValueError as error:
         print(f"ostraka txn: {error}; see ostraka txn --help for an example", file=sys.stderr)
         return WRONG_USAGE
     return send_request(options, "/etcdserverpb.KV/Txn", request, _lines, _TABLE)
 
 
-def parse_txn(text: str, in_base64: bool = False) -> Any:
+def parse_txn(text: str | bytes, in_base64: bool = False) -> Any:
     """The `etcd.TxnRequest` for a JSON document. Raises ValueError if the document is invalid."""
     from google.protobuf.json_format import ParseError
 
@@ -76,6 +76,9 @@ def parse_txn(text: str, in_base64: bool = False) -> Any:
 
     try:
         document = json.loads(text)
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"standard input, {NotText(line)}") from None
     except json.JSONDecodeError as error:
         raise ValueError(f"the document is not valid JSON: {error}") from None
     except RecursionError:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ostraka import errors
+from ostraka import __version__, errors
 from tests.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
@@ -98,7 +98,7 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
     found = releases_and_goals(page.read_text())
-    assert not found, "notes on releases belong in docs/operate/stored-data.md"
+    assert not found, "upgrade steps belong in CHANGELOG.md, and notes on old data in docs/operate/stored-data.md"
 
 
 def releases_and_goals(text: str) -> list[str]:
@@ -168,13 +168,46 @@ def test_the_tree_of_errors_has_each_error() -> None:
     )
 
 
-def test_each_release_in_the_changelog_links_to_its_upgrade_steps() -> None:
-    entries = re.findall(r"(?ms)^## (.*?)\n(.*?)(?=^## |\Z)", (ROOT / "CHANGELOG.md").read_text())
-    assert len(entries) > 10
-    for (release, text), (earlier, _) in pairwise(entries):
-        link = f"docs/operate/stored-data.md#from-{anchor_of(earlier)}"
-        assert "Before you upgrade" not in text, f"move the steps of {release} to {link}"
-        assert "Not released yet" in text or f"({link})" in text, f"{release} needs a link to {link}"
+def changelog() -> dict[str, list[str]]:
+    """The headings in each entry of the changelog, by release. The newest is first."""
+    entries = re.findall(r"(?ms)^## (?:Commit )?(.*?)\n(.*?)(?=^## |\Z)", (ROOT / "CHANGELOG.md").read_text())
+    return {release: re.findall(r"(?m)^### (.*)\n\n[^#]", text) for release, text in entries}
+
+
+def formats() -> dict[str, list[str]]:
+    """The rows of the table of formats, by their first cell."""
+    table = section(ROOT / "docs/operate/stored-data.md", "formats").partition("| format |")[2].partition("\n\n")[0]
+    rows = [[cell.strip() for cell in row.split("|")[1:-1]] for row in f"| format |{table}".splitlines()]
+    return {name: cells for name, *cells in rows}
+
+
+def test_the_table_of_formats_has_each_release() -> None:
+    releases = formats()["format"]
+    assert releases[-1] == __version__ and len(releases) > 10
+    assert len(releases) - len(RELEASES) in (0, 1)  # The newest is recorded after its release.
+    assert all(len(cells) == len(releases) for cells in formats().values())
+
+
+def test_each_entry_of_the_changelog_begins_with_its_upgrade_steps() -> None:
+    releases, entries = formats()["format"], changelog()
+    assert list(entries) == [release for release in reversed(releases) if release in entries]
+    assert list(entries)[:2] == [releases[-1], releases[-2]]
+    for earlier, release in pairwise(releases):
+        if release in entries:
+            steps = f"Upgrade steps from {earlier}" if "." in earlier else f"Upgrade steps from commit {earlier}"
+            assert entries[release][:1] == [steps], f"begin {release} with the section {steps!r}"
+
+
+def test_old_entries_of_the_changelog_have_only_upgrade_steps() -> None:
+    releases, entries = formats()["format"], changelog()
+    old = [release for release in releases[: releases.index("0.12.0")] if release in entries]
+    assert old and all(len(entries[release]) == 1 for release in old)
+
+
+def test_upgrade_steps_are_only_in_the_changelog() -> None:
+    for page in RELEASE_PAGES:
+        found = [each for each in anchors(ROOT / f"docs/operate/{page}.md") if re.search(r"from-(\d|commit)", each)]
+        assert not found, f"move {found} to CHANGELOG.md"
 
 
 def test_every_page_is_in_the_menu_of_the_site() -> None:

@@ -42,7 +42,7 @@ def with_long_wal(path: Path) -> dict[bytes, bytes]:
         for _ in range(3):
             change(store, rows, rng, count=30)
         store._writer._thread.submit(lambda: None).result()
-        subprocess.run(["cp", "-r", running, path], check=True)  # This process would lose its locks.
+        shutil.copytree(running, path)
     assert (path / WAL).stat().st_size > 100_000
     return rows
 
@@ -66,7 +66,6 @@ def is_noticed(path: Path, rows: dict[bytes, bytes]) -> bool:
     return False
 
 
-@pytest.mark.real("cp")
 @pytest.mark.parametrize("target", ["anywhere", "the structure of pages", "the WAL"])
 def test_a_flipped_bit_is_harmless_or_noticed(tmp_path, target):
     whole, copy, rng, outcomes = tmp_path / "whole", tmp_path / "copy", Random(3), Counter()
@@ -116,7 +115,6 @@ def test_a_whole_node_in_the_place_of_another_is_noticed(tmp_path):
     assert is_noticed(tmp_path, rows)
 
 
-@pytest.mark.real("cp")
 @pytest.mark.parametrize("loss", ["WAL", "end of the WAL", "main file", "content of the main file", "all files"])
 def test_lost_flushes_are_noticed_and_the_files_are_kept(tmp_path, loss):
     path = tmp_path / "table"

@@ -7,18 +7,54 @@ Evidence: tests/system/test_locks.py.
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from io import IOBase
 from pathlib import Path
-from typing import IO
+from typing import IO, Final
 
 Lockable = int | IO[bytes] | IOBase
 
+HAS_POSIX_LOCKS: Final = sys.platform != "win32"
+"""True if other libraries' locks on bytes end whenever the process closes any descriptor of their file."""
+
 if sys.platform != "win32":
     import fcntl
+
+    # macOS has had this command since 10.11, but only a Python that was built on a recent one has its name.
+    _SET_LOCK_OF_OPENING = getattr(fcntl, "F_OFD_SETLK", 90 if sys.platform == "darwin" else fcntl.F_SETLK)
+    _KIND: Final = [("kind", ctypes.c_short), ("whence", ctypes.c_short)]
+    _PLACE: Final = [("start", ctypes.c_int64), ("length", ctypes.c_int64), ("process", ctypes.c_int)]
+
+    class _ByteLock(ctypes.Structure):
+        """C's `struct flock`. FreeBSD has the last field, too."""
+
+        _fields_ = (*(_KIND + _PLACE if sys.platform == "linux" else _PLACE + _KIND), ("system", ctypes.c_int))
+
+    def share_bytes(descriptor: int, span: range) -> None:
+        """Take a shared lock that conflicts with POSIX locks. It does not wait. Raises OSError.
+
+        On Linux and macOS, it is an open file description (OFD) lock. A system without those gets a POSIX lock.
+        """
+        request = bytes(_ByteLock(kind=fcntl.F_RDLCK, start=span.start, length=len(span)))
+        try:
+            fcntl.fcntl(descriptor, _SET_LOCK_OF_OPENING, request)
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS):
+                raise
+            fcntl.fcntl(descriptor, fcntl.F_SETLK, request)
+
+    def holder_of_bytes(descriptor: int, span: range) -> int:
+        """The id of another process with a POSIX lock on any of these bytes; 0 if none is known."""
+        with suppress(OSError):
+            request = bytes(_ByteLock(kind=fcntl.F_WRLCK, start=span.start, length=len(span)))
+            conflict = _ByteLock.from_buffer_copy(fcntl.fcntl(descriptor, fcntl.F_GETLK, request))
+            return 0 if conflict.kind == fcntl.F_UNLCK else max(int(conflict.process), 0)
+        return 0
 
     def lock(file: Lockable, shared: bool = False, wait: bool = False) -> None:
         """Lock a file that is not locked through this opening. Raises BlockingIOError for a conflict, OSError."""
@@ -58,12 +94,17 @@ if sys.platform != "win32":
             os.close(descriptor)
 
 else:
-    import errno
     import time
 
     from ostraka.system import windows_files
 
     _RELEASE_ATTEMPTS = 50
+
+    def share_bytes(descriptor: int, span: range) -> None:
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+
+    def holder_of_bytes(descriptor: int, span: range) -> int:
+        return 0
 
     def lock(file: Lockable, shared: bool = False, wait: bool = False) -> None:
         windows_files.lock(file if isinstance(file, int) else file.fileno(), shared, wait)

@@ -3,9 +3,7 @@
 SQLite keeps numbered records, and changes them atomically. Each record begins with its checksum. Record 0 is the
 `Head`, and all others are nodes of the tree. docs/internals/storage.md has the format.
 
-Only SQLite may open its files in a process that has a connection: closing any other descriptor cancels its locks.
-
-Follows:  sqlite.org/howtocorrupt.html, §2.2 (locks) and §2.6 (forks).
+Follows:  sqlite.org/howtocorrupt.html, §2.6 (forks).
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ from ostraka.errors import Corruption, StorageError
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.sqlite import file, tree
 from ostraka.storage.sqlite.file import HEAD_ID, Connection, Head, SuspectedDamage
+from ostraka.storage.sqlite.owner_locks import OwnerLocks
 from ostraka.storage.sqlite.reader import Epoch, SqliteReader
 from ostraka.storage.sqlite.tree import Child, Edit, Node, Ref
 from ostraka.storage.sqlite.writer import Save, Writer
@@ -55,7 +56,7 @@ class SqliteStore(SqliteReader):
         self._observe: Final = observe
         self._save_bytes: Final = memtable // _SAVES_PER_MEMTABLE
         try:
-            connection, head, writer = self._open()
+            connection, head, writer, locks = self._open()
         except SuspectedDamage as error:
             self._mark(error)
             raise
@@ -63,6 +64,7 @@ class SqliteStore(SqliteReader):
             raise StorageError(f"the table in {path} failed: {error}") from error
         super().__init__(connection, head, cache_size)
         self._writer: Final = writer
+        self._locks: Final = locks
         self._last_id = head.last_id
         self._allows_stubs = head.allows_stubs
         self._changed_bytes = 0  # Of the nodes that are only in memory, and of those that they replace.
@@ -71,7 +73,7 @@ class SqliteStore(SqliteReader):
         self._earlier_epochs: list[weakref.ref[Epoch]] = []
         self._is_closed = False
 
-    def _open(self) -> tuple[Connection, Head, Writer]:
+    def _open(self) -> tuple[Connection, Head, Writer, OwnerLocks]:
         path = self._path
         make_directories(path)
         was_suspected = bool(marked_damage(path))
@@ -91,8 +93,10 @@ class SqliteStore(SqliteReader):
             if was_suspected and (finding := connection.run("pragma quick_check(1)")[0][0]) != b"ok":
                 raise connection.damaged(" ".join(finding.decode(errors="replace").split()), SuspectedDamage)
             writer = Writer(path, self._save_bytes // 2, self._oldest_view, self._mark)
+            on_failure.callback(writer.close)
+            locks = OwnerLocks(path)
             on_failure.pop_all()
-        return connection, head, writer
+        return connection, head, writer, locks
 
     def use_newest_format(self, with_stubs: bool = True) -> None:
         self._allows_stubs = self._allows_stubs or with_stubs
@@ -114,6 +118,8 @@ class SqliteStore(SqliteReader):
         return Pinned(self.view(), prefix)
 
     def flush(self, done: Flushed) -> None:
+        with suppress(OSError):  # Then they stay as they are.
+            self._locks.renew()  # Each backup begins with a flush.
         mebibytes = max(1, self._unwritten_bytes() / _MIB)
         self._save(partial(self._report, done, "table.flush", perf_counter(), mebibytes))
 
@@ -153,6 +159,7 @@ class SqliteStore(SqliteReader):
         # The last connection would sync and checkpoint, even after a failure. But one that only reads can't.
         self._writer.close()
         super().close()
+        self._locks.close()
         if self._writer.failure is not None:
             raise self._writer.failure
 

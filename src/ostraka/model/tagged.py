@@ -13,10 +13,12 @@ import dataclasses
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
+from importlib import import_module
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
@@ -71,6 +73,7 @@ _TYPES: Final[dict[type, tuple[Callable[[Any], Iterable[Any]], Callable[[list[An
 """For each type: a function that splits a value into parts, and one that builds it from them."""
 _BY_NAME: Final = {kind.__name__: kind for kind in (*_TYPES, *SCALARS)}
 _TYPE: Final = "type"  # The tag of a value that is itself a type, such as the factory of a `defaultdict`.
+_PUBLIC_PACKAGES: Final = ("ostraka.client.", "ostraka.recipes.")  # Programs store the results of their calls.
 
 
 def encode_tagged(value: Any, home: str) -> bytes:
@@ -176,8 +179,12 @@ class _Tagging:
         return kinds.pop() if len(kinds) == 1 else None
 
     def _find(self, name: str) -> Any:
-        """The class with this name in a loaded module; None if there is none."""
+        """The class with this name in a loaded module, or in one of Ostraka's; None if there is none."""
         module, _, path = name.partition(":")
+        if module.startswith(_PUBLIC_PACKAGES):
+            # Some are loaded only at their first use, and a restarted program may read a value before that.
+            with suppress(ImportError):
+                import_module(module)
         target: Any = sys.modules.get(module or self._home)
         for attribute in path.split("."):
             target = getattr(target, attribute, None)

@@ -72,7 +72,7 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
             "workload": mutant.workload,
             "tests": mutant.tests,
             "seeds": seeds,
-            "misfortunes": mutant.misfortunes,
+            "faults": mutant.faults,
             "size": {"nodes": mutant.nodes, "data_nodes": mutant.data_nodes},
         }
     )

@@ -10,7 +10,7 @@ They stand in the `.toml` files here, each under the name of the slip.
     also         further replacements, each as [file, old, new], if several safeguards cover for each other
     tests        all of these must fail: tests by their pytest ids, scenes by their files
     seeds        the simulator must fail too, on one of so many seeds from 0; without it, it need not
-    misfortunes  under which, as `ostraka simulate` names them, if not those that each seed draws
+    faults       under which, as `ostraka simulate` names them, if not those that each seed draws
     workload     the simulator's workload, if not the usual one of the catalogue
     nodes        the size of the simulated clusters, if not the one that each seed draws
     data_nodes   the number of their data nodes
@@ -44,7 +44,7 @@ class Mutant:
     traps: tuple[int, ...] = ()
     also: tuple[list[str], ...] = ()
     seeds: int = 0
-    misfortunes: tuple[str, ...] = ()
+    faults: tuple[str, ...] = ()
     nodes: int = 0
     data_nodes: int = 0
     workload: str = "registers"

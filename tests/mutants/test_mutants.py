@@ -33,7 +33,7 @@ def test_a_mutant_can_be_applied(mutant: Mutant) -> None:
         file, _, name = test.partition("::")
         assert (ROOT / file).exists(), f"{file} is gone"
         assert file.endswith(".story") or f"def {name}(" in (ROOT / file).read_text(), f"{test} is gone"
-    for kind in mutant.misfortunes:
+    for kind in mutant.faults:
         assert kind in FAULTS_BY_NAME
 
 

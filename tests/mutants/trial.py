@@ -1,7 +1,7 @@
 r"""One mutant's trial, in a process of its own that imports the mutated code: which tests fail, and which seed.
 
     PYTHONPATH=where/it/was/planted python -m tests.mutants.trial \
-        '{"engine": "raft", "workload": "registers", "tests": [...], "seeds": 40, "misfortunes": []}'
+        '{"engine": "raft", "workload": "registers", "tests": [...], "seeds": 40, "faults": []}'
 
 The last line of its output is the verdict, as JSON.
 """
@@ -68,7 +68,7 @@ def main() -> None:
     failed = failing(asked["tests"])
     sys.stdout.write(json.dumps({"failed": failed}) + "\n")  # Written now, because the simulator may never end.
     sys.stdout.flush()
-    seed = first_failing_seed(asked["engine"], asked["workload"], asked["seeds"], asked["misfortunes"], asked["size"])
+    seed = first_failing_seed(asked["engine"], asked["workload"], asked["seeds"], asked["faults"], asked["size"])
     sys.stdout.write(json.dumps({"failed": failed, "seed": seed, "code": ostraka.__file__}) + "\n")
 
 

@@ -31,7 +31,7 @@ class Voters(NamedTuple):
     cluster: int
     since: int
     keys: frozenset[bytes]
-    is_founded: bool = False  # True if the keys come from a bootstrap file, so they are exactly those of the voters.
+    is_from_bootstrap_file: bool = False  # If true, the keys are exactly those of the voters.
     is_valid: Callable[[bytes, bytes, bytes], bool] = is_valid_signature  # The simulator has other signatures.
     learners: frozenset[bytes] = frozenset()  # Their keys. They sign nothing.
 
@@ -67,7 +67,7 @@ class Voters(NamedTuple):
             if number == 0 and None in votes:  # No change has the key of a member that the first one removes.
                 signers.add(voters.signer_of(signed, votes[None]))
             # A plain list may lack a key, or have additional ones. All other steps may pass through retired keys.
-            is_from_list = voters is self and not self.is_founded
+            is_from_list = voters is self and not self.is_from_bootstrap_file
             if len(signers - {None}) > (voters.faulty if is_from_list else 2 * voters.faulty):
                 current = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])
                 learners = frozenset([key for _, key in meta.members.keys]) - current

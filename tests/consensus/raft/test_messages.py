@@ -29,7 +29,7 @@ GOLDEN: list[tuple[Message | Record, str]] = [
     (messages.ForwardChange(4, 5, 1, Members((1, 2)), None), "960d040501 94 920102 90 90 90 c0"),
     (messages.MembersChanged(4, 5, 1), "940e040501"),
     (messages.PriorityClaim(4, 2), "930f0402"),
-    (messages.End(4, 5, 7), "9414040507"),
+    (messages.LogEnd(4, 5, 7), "9414040507"),
     (messages.AnnounceLogRecovery(4), "921504"),
     (messages.HardState(4, None, 9), "950104c009c2"),
     (messages.Logged(ENTRY), "9202 9607036301 91940205 01c4026162 c0"),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ostraka.consensus.raft.messages import End, RequestVote
+from ostraka.consensus.raft.messages import LogEnd, RequestVote
 from ostraka.model.events import Receive
 from ostraka.model.ids import Position
 from tests.stories.story import Story
@@ -89,7 +89,7 @@ def test_an_end_sent_before_a_restart_is_ignored() -> None:
     s = Story(nodes=3, max_append=1)
     s.elect(1)
     s.damage(2)
-    s.hold("End")
+    s.hold("LogEnd")
     s.heartbeat(1, times=2)
     s.only(1, 2)
     s.propose(1, "a")
@@ -101,11 +101,11 @@ def test_an_end_sent_before_a_restart_is_ignored() -> None:
     while not s.entries(2):  # Only the no-op arrives.
         s.deliver("Append", to=2)
         s.settle()
-    s.deliver("End", first=True)
+    s.deliver("LogEnd", first=True)
     s.settle()
     assert s.log(2) == ["noop"] and s.status(2).recovering_log
     s.free()
-    s.deliver("End", last=True)
+    s.deliver("LogEnd", last=True)
     s.heartbeat(1, times=2)
     assert not s.status(2).recovering_log and "a" in s.log(2)
 
@@ -132,12 +132,12 @@ def test_log_recovery_starts_again_with_the_leader_of_a_later_term() -> None:
     s.tell(2)
     s.elect(3)
     s.free()
-    s.hold("End")
+    s.hold("LogEnd")
     s.heartbeat(3)
-    assert {message.term for message in s.under_way("End", to=2) if isinstance(message, End)} == {s.term(3)}
+    assert {message.term for message in s.under_way("LogEnd", to=2) if isinstance(message, LogEnd)} == {s.term(3)}
     assert s.status(2).recovering_log
     s.free()
-    s.deliver("End")
+    s.deliver("LogEnd")
     s.settle()
     assert not s.status(2).recovering_log
 

@@ -222,7 +222,7 @@ ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
     messages.PriorityClaim: on_priority_claim,
     messages.ForwardChange: membership_change.on_forward_change,
     messages.MembersChanged: membership_change.on_members_changed,
-    messages.End: log_recovery.on_end,
+    messages.LogEnd: log_recovery.on_log_end,
     messages.AnnounceLogRecovery: on_announce_log_recovery,
 }
 

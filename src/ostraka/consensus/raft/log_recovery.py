@@ -13,7 +13,7 @@ entries and snapshots, and acknowledges the entries that are durable. It does no
 
 from __future__ import annotations
 
-from ostraka.consensus.raft.messages import AnnounceLogRecovery, End
+from ostraka.consensus.raft.messages import AnnounceLogRecovery, LogEnd
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Stopped
 from ostraka.consensus.shared import log_recovery
@@ -32,7 +32,7 @@ def on_log_lost(replica: Replica, event: LogLost) -> None:
     replica.reset_election_timer()
 
 
-def on_end(replica: Replica, sender: NodeId, message: End) -> None:
+def on_log_end(replica: Replica, sender: NodeId, message: LogEnd) -> None:
     """Take the last index of the leader's log as the goal.
 
     No entry that this replica has acknowledged in the leader's term is after the goal.

@@ -22,7 +22,7 @@ from ostraka.consensus.raft import (
     log_compaction,
 )
 from ostraka.consensus.raft.log import Log
-from ostraka.consensus.raft.messages import Append, Appended, End, Logged, Term
+from ostraka.consensus.raft.messages import Append, Appended, LogEnd, Logged, Term
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader, Progress, ProgressState
 from ostraka.consensus.shared import failover, first_election, log_recovery
@@ -193,7 +193,7 @@ def on_appended(replica: Replica, sender: NodeId, response: Appended) -> None:
     if response.round > progress.round:
         progress.round = response.round
     if response.life:
-        replica.send_now((sender,), End(replica.term, response.life, replica.log.last.index))
+        replica.send_now((sender,), LogEnd(replica.term, response.life, replica.log.last.index))
     if not response.ok and response.match <= progress.match and (response.life or progress.reconnected):
         # The follower has lost acknowledged entries, also if it does not know that. The commit index stays. If the
         # refusal is only late, some entries are sent again.

@@ -58,7 +58,7 @@ class JoinResponses:
         from ostraka.transport.voters import decode_changes  # Only signatures need its libraries.
 
         trusted = self._trusted
-        if not trusted.is_founded:
+        if not trusted.is_from_bootstrap_file:
             if isinstance(roster, wire.CertifiedRoster):  # This member could not prove the changes to later ones.
                 return "its cluster has a founding file (bootstrap file): give that as --cluster-keys, not a plain list"
             return trusted._replace(cluster=cluster)

@@ -7,6 +7,7 @@ matches `LAB` becomes the lab's page, for which each build runs the lab.
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 import shutil
 import sys
@@ -110,6 +111,12 @@ def separate_arguments(app: Sphinx, kind: str, name: str, described: object, opt
     lines[:] = ARGUMENT.sub("\n\n", "\n".join(lines)).split("\n")
 
 
+def skip_second_names(app: Sphinx, kind: str, name: str, described: object, skip: bool, options: object) -> bool | None:
+    """Show a class or function only under its own name. Each name in the reference must work in the next release."""
+    has_name = inspect.isclass(described) or inspect.isfunction(described)
+    return True if has_name and getattr(described, "__name__", name) != name else None
+
+
 def _marked(paragraph: str) -> str:
     code = textwrap.dedent(paragraph).strip("\n")
     try:
@@ -123,6 +130,7 @@ def setup(app: Sphinx) -> None:
     """Register the functions above."""
     app.connect("autodoc-process-docstring", mark_code)
     app.connect("autodoc-process-docstring", separate_arguments)
+    app.connect("autodoc-skip-member", skip_second_names)
     app.connect("source-read", change_links)
     app.connect("build-finished", copy_files)
     app.connect("build-finished", write_labs)

@@ -1,7 +1,7 @@
 """Traces: the events of a run. The same seed gives the same trace on any machine.
 
 A trace file is in JSON Lines format, with one object for each event. `at` is the virtual time in nanoseconds; the other
-fields are those of the classes below. `tag` and `rename` keep former names in the files. The SHA-256 of a file
+fields are those of the classes below. `tag` and `rename` give other names for the files. The SHA-256 of a file
 identifies its run.
 """
 

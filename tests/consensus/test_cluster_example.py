@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import BLOCK, ROOT
+from tests.releases import BLOCK, HAS_HISTORY, LAST, ROOT, needs_history, read
 from tests.seeds import IS_SOAK, until_seen
 from tests.virtual.cluster import until
 from tests.virtual.system.world import World
@@ -22,6 +22,7 @@ from tests.virtual.system.world import World
 pytestmark = pytest.mark.medium
 
 GUIDE = (ROOT / "docs/use/consensus-library.md").read_text().partition("## A larger driver")[2]
+RELEASED_PROGRAM = read(LAST, "examples/consensus_cluster.py") if HAS_HISTORY else ""
 TAIL = 10
 
 
@@ -106,6 +107,18 @@ def members(engine):
 def test_the_guide_has_the_whole_program():
     program = (ROOT / "examples/consensus_cluster.py").read_text()
     assert "\n\n".join(BLOCK.findall(GUIDE)) == program[program.index("import argparse") :]
+
+
+@needs_history
+def test_the_program_of_the_last_release_runs(members, tmp_path, monkeypatch):
+    Path("released_cluster.py").write_text(RELEASED_PROGRAM)
+    monkeypatch.syspath_prepend(tmp_path)
+    for number, flag in (1, "--found"), (2, "--join"), (3, "--join"):
+        members.start(number, flag, "--host=192.0.2.{id}", f"--tail={TAIL}", program="released_cluster")
+    members.insist(1, "voters 1 2")
+    members.write(1, 3 * TAIL)
+    members.insist(1, "voters 1 2 3")  # The new member needs a snapshot.
+    assert members.items(3) == ["more"] * 3 * TAIL
 
 
 def test_the_commands_of_the_guide_give_its_answers(members):

@@ -23,6 +23,7 @@ from tests.embed.addresses import free_addresses
 
 ROOT = Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[2]
 TIMEOUT = 200  # Seconds, after which all programs end.
+PAGES = ("docs/use/embedding.md", "docs/use/changing-classes.md")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 
@@ -85,7 +86,7 @@ def talk(name: str, *conversations: list[tuple[str, str]]) -> None:
             assert found == conversation, f"{name}: {found}"
 
 
-def count_together(counter: Path, arguments: Sequence[str] = ()) -> None:
+def count_together(counter: Path, arguments: Sequence[str]) -> None:
     """Three members count. One of them is killed, and continues after its restart. `arguments`: after the name."""
     with ExitStack() as stack:
         programs = [stack.enter_context(Program(counter, name, *arguments)) for name in "abc"]
@@ -98,19 +99,9 @@ def count_together(counter: Path, arguments: Sequence[str] = ()) -> None:
         assert counts[-1] > max(counts[:9]), f"counts were lost: {counts}"
 
 
-def run_readme_counter(counter: str) -> None:
-    """The READMEs up to 0.7.0 have their own version of examples/counter.py."""
-    for port, address in zip((7001, 7002, 7003), free_addresses(3), strict=True):
-        counter = counter.replace(f"127.0.0.1:{port}", address)
-    Path("counter.py").write_text(counter.replace("print(", "print(flush=True, *(").replace("add(1))", "add(1)))"))
-    count_together(Path("counter.py").absolute())
-
-
 def run_guide() -> None:
     """Run each program of the guide to embedding."""
-    [guide] = (ROOT / "docs").rglob("embedding.md")  # Its folder depends on the release.
-    pages = guide, *ROOT.glob("docs/use/deploying.md"), *ROOT.glob("docs/use/changing-classes.md")
-    text = "".join(page.read_text() for page in pages)
+    text = "".join((ROOT / page).read_text() for page in PAGES)
     for number, block in enumerate(BLOCK.findall(text)):
         for port, address in zip((7101, 7102), free_addresses(2), strict=True):
             block = block.replace(f"127.0.0.1:{port}", address)
@@ -137,9 +128,6 @@ def main() -> None:
             run_examples()
         os.mkdir("guide")
         os.chdir("guide")
-        for block in BLOCK.findall((ROOT / "README.md").read_text()):
-            if "class Counter" in block:
-                run_readme_counter(block)
         run_guide()
 
 

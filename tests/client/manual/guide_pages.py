@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 PAGES = (
-    "README.md",  # For the releases up to 0.7.0.
+    "README.md",
     "docs/use/client.md",
     "docs/use/collections.md",
     "docs/start/consistency.md",

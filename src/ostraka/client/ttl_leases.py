@@ -39,7 +39,7 @@ class _KeyLeases:
 
     def _extra(self, ttl: int) -> int:
         """The seconds for which the key may outlive its TTL. They begin at 0, so a key that is rarely put is exact."""
-        return min(self._grants, int(ttl) * MAX_EXTRA_PERCENT // 100)
+        return min(self._grants, int(ttl) * MAX_EXTRA_PERCENT // 100, lease.MAX_TTL - int(ttl))
 
     def find(self, ttl: int) -> int:
         """A lease that ends soon after this TTL, or 0."""

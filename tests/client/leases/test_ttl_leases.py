@@ -11,7 +11,7 @@ from ostraka.api.ttl_leases import key_ttl_of
 from ostraka.client import lease
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.database import commands as c
-from ostraka.database.lease import FIRST_KEY_WAIT, NEXT_KEY_WAIT
+from ostraka.database.lease import FIRST_KEY_WAIT, MAX_TTL, NEXT_KEY_WAIT
 from ostraka.errors import LeaseNotFound
 from ostraka.model.ids import SECOND
 from tests.database.dict_table import DictTable
@@ -56,17 +56,18 @@ class Cluster:
         if path != lease.GRANT:
             return etcd.LeaseTimeToLiveResponse(TTL=self.store.do(c.LeaseTimeToLive(request.ID)).remaining)
         number = self.requests[path]
-        self.store.do(c.TtlLeaseGrant(number, request.TTL, 0 if self.is_old else key_ttl_of(request)))
+        granted = self.store.do(c.TtlLeaseGrant(number, request.TTL, 0 if self.is_old else key_ttl_of(request)))
+        assert not isinstance(granted, c.Failure), granted
         return etcd.LeaseGrantResponse(ID=number)
 
-    async def put(self, key, delay=0, other_lease=0):
+    async def put(self, key, delay=0, other_lease=0, ttl=TTL):
         async def write(leases):
             self.wait(delay)
             self.requests["put"] += 1
-            if isinstance(self.store.do(c.Put(key, b"", other_lease or leases[TTL])), c.Failure):
+            if isinstance(self.store.do(c.Put(key, b"", other_lease or leases[ttl])), c.Failure):
                 raise LeaseNotFound("requested lease not found")
 
-        await write_with_ttls(self, {TTL: [key]}, write)
+        await write_with_ttls(self, {ttl: [key]}, write)
 
     def wait(self, duration):
         self.store.now += duration
@@ -89,6 +90,15 @@ async def test_a_key_that_is_deleted_and_put_again_costs_no_more_requests(monkey
             cluster.wait(pause)
         requests.append(cluster.requests)
     assert requests[0] == requests[1] and requests[1][lease.GRANT] < 150 and len(cluster.leases) < 10
+
+
+@pytest.mark.parametrize("ttl", [1, 50, MAX_TTL - 1, MAX_TTL])
+async def test_a_ttl_that_is_accepted_once_is_accepted_again(monkeypatch, ttl):
+    cluster = Cluster(monkeypatch)
+    for _ in range(10):
+        await cluster.put(b"k", ttl=ttl)
+        assert cluster.seconds_left(b"k") >= ttl
+        cluster.wait(3 * SECOND)
 
 
 @pytest.mark.parametrize(("delay", "requests"), [(FIRST_KEY_WAIT - 1, 2), (FIRST_KEY_WAIT, 5)])

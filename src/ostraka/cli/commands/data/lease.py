@@ -21,9 +21,9 @@ from ostraka.cli.request import (
     send_request,
     whole_seconds,
 )
+from ostraka.client.lease import MAX_TTL
 from ostraka.errors import OstrakaError
 
-MAX_TTL = 9_000_000_000  # Seconds; the limit of etcd.
 RENEWALS_PER_TTL = 3  # The number of renewals within the time to live of a lease.
 _SERVICE = "/etcdserverpb.Lease/"
 

@@ -19,6 +19,7 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.printing import Exact, key_cell, print_as, readable
 from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error, whole_seconds
 from ostraka.client import Leadership, Lock
+from ostraka.client.lease import MAX_TTL
 from ostraka.client.results import KeyValue
 from ostraka.errors import OstrakaError
 from ostraka.system.processes import STOP_SIGNALS, needs_posix
@@ -147,7 +148,7 @@ def stopped_by_signals() -> Iterator[None]:
 def _add_name_and_ttl(parser: argparse.ArgumentParser, name_help: str) -> None:
     parser.add_argument(
         "--ttl",
-        type=whole_seconds(9_000_000_000),
+        type=whole_seconds(MAX_TTL),
         default=10,
         help="time to live of the lease, in seconds: if this process dies, others wait that long; default: 10",
     )

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.database import commands as c
+from ostraka.database import layout
 from ostraka.database.lease import MAX_TTL
 from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
@@ -21,7 +22,7 @@ class Runs:
 
     def __init__(self):
         self.table = DictTable()
-        self.index = self.epoch = self.stamp = 0
+        self.index = self.epoch = self.stamp = self.boots = 0
         self.restart()
         self.database._context.state.cluster_version = c.COMMAND_VERSION
         self.table.put(b"z", c.encode(self.database._context.state))
@@ -38,10 +39,12 @@ class Runs:
         assert not isinstance(reply, c.Failure), reply
         return reply
 
-    def open(self, time, counts=True, delay=0):
-        """`delay`: from the reading to its entry."""
+    def open(self, time, counts=True, delay=0, uptime=None):
+        """`delay`: from the reading to its entry. `uptime`: since the last boot; None: the machine has just booted."""
         self.restart()
-        mark = c.MarkClock(self.stamp * SECOND, time * SECOND, counts)
+        self.boots += uptime is None
+        clocks = self.stamp * SECOND, time * SECOND, counts
+        mark = c.MarkBootClock(*clocks, b"%d" % self.boots, (uptime or 0) * SECOND)
         self.stamp += delay
         self.do(mark)
 
@@ -103,29 +106,67 @@ def test_a_reading_of_a_server_counts_nothing(runs):
     assert runs.left() == 90
 
 
-@pytest.mark.parametrize(
-    ("times", "left"),
-    [
-        ([NOW - 86_400, NOW + 20], 80),
-        ([0, NOW + 20], 80),
-        ([0, 10, NOW + 20], 80),
-        ([0, NOW + 10, 0, NOW + 20], 80),
-        ([NOW - 3600, NOW - 7200, NOW + 20], 80),
-        ([NOW - 86_400, NOW - 5, NOW + 20], 80),
-        ([NOW - 5, NOW + 20], 80),
-    ],
-    ids=["a day", "1970", "two runs", "twice", "two steps", "corrected to less", "seconds"],
-)
-def test_the_correction_of_a_clock_that_was_behind_is_no_downtime(runs, times, left):
+BEHIND = {
+    "a day": [NOW - 86_400, NOW + 20],
+    "1970": [0, NOW + 20],
+    "two runs": [0, 0, NOW + 20],
+    "twice": [0, NOW + 10, 0, NOW + 20],
+    "two steps": [NOW - 3600, NOW - 7200, NOW + 20],
+    "corrected to less": [NOW - 86_400, NOW - 5, NOW + 20],
+    "seconds": [NOW - 5, NOW + 20],
+}
+
+
+@pytest.mark.parametrize("times", BEHIND.values(), ids=BEHIND)
+def test_the_correction_of_a_clock_that_was_behind_is_no_downtime(runs, times):
     for time in times:
         runs.open(time)
-    assert runs.left() == left
+    assert runs.left() == 100
+    runs.open(NOW + 50)
+    assert runs.left() == 70
 
 
-def test_a_correction_during_a_run_leaves_later_downtime_whole(runs):
-    runs.open(NOW - 60)
+@pytest.mark.parametrize("times", BEHIND.values(), ids=BEHIND)
+def test_a_stored_log_of_version_17_counts_a_correction_beyond_the_setback(times):
+    runs = Runs()
+    runs.do(c.LeaseGrant(1, 100))
+    for time in [NOW, *times]:
+        runs.restart()
+        runs.do(c.MarkClock(0, time * SECOND, True))
+    assert runs.left() == 80
+    assert runs.table.get(layout.LEASE_CLOCK) == c.encode((20 * SECOND, (runs.epoch, 0, (NOW + 20) * SECOND, 0)))
+
+
+def test_the_reading_of_version_17_counts_as_that_of_another_boot(runs):
     runs.do(c.MarkClock(0, NOW * SECOND))
-    runs.open(NOW + 70)
+    runs.open(NOW + 30, uptime=1000)
+    assert runs.left() == 70
+
+
+@pytest.mark.parametrize("step", [-YEAR, -5, 0, 5, YEAR])
+def test_within_a_boot_only_the_uptime_counts(runs, step):
+    runs.stamp += 10
+    runs.open(NOW + 30 + step, uptime=30)
+    assert runs.left() == 70
+
+
+@pytest.mark.parametrize("step", [-YEAR, -5])
+def test_a_step_back_that_a_reboot_corrects_is_no_downtime(runs, step):
+    runs.open(NOW + 10 + step, uptime=10)
+    runs.open(NOW + 30)
+    assert runs.left() == 70
+
+
+def test_a_lower_uptime_shows_a_reboot_on_a_system_without_ids_of_boots(runs):
+    runs.open(NOW + 10, uptime=10)
+    runs.open(NOW + 50, uptime=5)
+    assert runs.left() == 50
+
+
+def test_a_correction_within_a_boot_leaves_later_downtime_whole(runs):
+    runs.open(0)
+    runs.open(NOW + 1000, uptime=10)
+    runs.open(NOW + 1060)
     assert runs.left() == 30
 
 

@@ -108,7 +108,7 @@ def test_the_first_opening_of_an_earlier_releases_directory_counts_no_downtime(p
 
     with program(earlier) as run:
         put_keys(run, key=10)
-        assert not run.node._server.group.supports(Feature.LEASE_CLOCK)
+        assert not run.node._server.group.supports(Feature.BOOT_CLOCK)
     time.sleep(DAY)
     with program() as run:
         assert run.seconds_left("key") >= 8
@@ -117,20 +117,54 @@ def test_the_first_opening_of_an_earlier_releases_directory_counts_no_downtime(p
         assert not run.keys()
 
 
+def reboot(world):
+    world.process.machine.boots += 1
+
+
 @in_both_kinds
-def test_a_clock_that_went_back_counts_as_zero_and_one_that_is_ahead_expires_keys(world, program):
+@pytest.mark.parametrize("step", [DAY, -DAY])
+def test_within_one_boot_a_step_of_the_clock_changes_no_ttl(world, program, step):
     with program() as run:
-        put_keys(run, short=10, long=DAY, longer=10 * DAY)
-    world.process.machine.clock_error -= 30 * DAY
+        put_keys(run, key=100)
+    world.process.machine.clock_error += step
     time.sleep(60)
     with program() as run:
-        assert run.seconds_left("short") == 9
-    time.sleep(10)
+        assert run.seconds_left("key") == 39
+
+
+@in_both_kinds
+def test_the_time_without_power_counts(world, program):
     with program() as run:
-        assert run.keys() == ["long", "longer"]
-    world.process.machine.clock_error += 2 * DAY
+        put_keys(run, short=3600, long=2 * DAY)
+    time.sleep(DAY)
+    reboot(world)
     with program() as run:
-        assert run.keys() == ["longer"]
+        assert run.keys() == ["long"] and run.seconds_left("long") == DAY - 1
+
+
+@in_both_kinds
+@pytest.mark.parametrize(
+    ("boots_at", "reboots_again"), [("1970", False), ("its shutdown", False), ("1970", True)], ids=str
+)
+def test_a_key_survives_the_correction_of_a_clock_that_was_behind(world, program, boots_at, reboots_again):
+    with program():
+        shutdown = time.time() + 60
+    time.sleep(DAY)
+    reboot(world)
+    behind = time.time() - (0 if boots_at == "1970" else shutdown)
+    world.process.machine.clock_error -= behind
+    with program() as run:
+        put_keys(run, key=3600)
+    world.process.machine.clock_error += behind
+    time.sleep(5)
+    if reboots_again:
+        reboot(world)
+    with program() as run:
+        assert run.keys() == ["key"]
+    time.sleep(3600)
+    reboot(world)
+    with program() as run:
+        assert not run.keys()
 
 
 @in_both_kinds
@@ -145,6 +179,19 @@ def test_a_jump_of_the_clock_during_a_run_is_no_downtime(world, program, jump):
     time.sleep(5)
     with program() as run:
         assert (run.seconds_left("before"), run.seconds_left("after")) == (11, 4)
+
+
+@in_both_kinds
+def test_a_correction_during_a_run_is_no_downtime_after_a_reboot(world, program):
+    with program() as run:
+        put_keys(run, key=100)
+        world.process.machine.clock_error += DAY
+        time.sleep(10)
+        run.kill()
+    time.sleep(30)
+    reboot(world)
+    with program() as run:
+        assert run.seconds_left("key") == 59
 
 
 @in_both_kinds
@@ -164,11 +211,13 @@ def test_downtime_counts_once_wherever_an_opening_is_killed(program):
         assert abs(run.seconds_left("key") + 0.5 - (deadline - time.monotonic())) < 1
 
 
-def test_a_worker_that_takes_over_leaves_a_living_holder_its_lock(program):
+@pytest.mark.parametrize("step", [0, 3600])
+def test_a_worker_that_takes_over_leaves_a_living_holder_its_lock(world, program, step):
     with program() as first, program() as holder:
         lock = holder.db.lock("lock", ttl=3)
         holder.do(lock.acquire())
         time.sleep(20)
+        world.process.machine.clock_error += step
         first.kill()
         with program() as third:
             for _ in range(5):

@@ -1,4 +1,7 @@
-"""Short programs start, end and are killed. What they see is compared with a dictionary of deadlines."""
+"""Short programs start, end and are killed, while the machine reboots and its clock steps.
+
+What they see is compared with a dictionary of deadlines, in real time.
+"""
 
 import contextlib
 import random
@@ -8,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from ostraka.client.lease import MAX_TTL
 from ostraka.recipes import AsyncQueue
 from tests.embed.short_programs import Program
 from tests.seeds import until_seen
@@ -16,7 +20,8 @@ from tests.virtual.loopback import virtual_loopback
 pytestmark = pytest.mark.slow
 
 KEYS = [f"k{number}" for number in range(5)]
-TTLS = [None, 2, 5, 20, 14 * 86_400, 14 * 86_400]
+TTLS = [None, 2, 5, 20, MAX_TTL, 14 * 86_400]
+STEPS = [-30 * 86_400, -3600, -3, 3, 3600, 30 * 86_400]  # Seconds by which the wall clock is set.
 HOLDER_TTL = 8
 MAX_LATENESS = 0.5  # Seconds by which the openings may delay a deadline.
 RUNNING_LATENESS = 1.5  # The same for the checks of a running member.
@@ -32,12 +37,40 @@ class Deadline(NamedTuple):
 
 
 class Model:
-    def __init__(self, rng, seen):
+    def __init__(self, rng, seen, machine):
         self.rng = rng
+        self.machine = machine
         self.seen = seen
         self.deadlines = {}  # By the name of a key, "lock" or "item".
         self.held = set()  # The running program renews these.
-        self.opened_at = 0.0
+        self.opened_at = self.ended_at = 0.0
+        self.lowest_error = machine.clock_error  # That of the wall clock, since the last complete opening.
+        self.has_stepped = self.has_rebooted = False
+
+    def step_clock(self, _run=None):
+        self.machine.clock_error += self.rng.choice(STEPS)
+        self.lowest_error = min(self.lowest_error, self.machine.clock_error)
+        self.has_stepped = True
+
+    def reboot(self):
+        self.machine.boots += 1
+        self.has_rebooted = True
+
+    def begin_opening(self):
+        """Only a reboot moves a deadline. Across it, nothing tells a step ahead from the time without power."""
+        self.opened_at = time.monotonic()
+        if self.has_rebooted and self.has_stepped:
+            gained = self.machine.clock_error - self.lowest_error
+            for name, (earliest, latest) in self.deadlines.items():
+                self.deadlines[name] = Deadline(earliest - gained, latest + self.opened_at - self.ended_at)
+        if self.deadlines:
+            self.seen["step within a boot"] += self.machine.clock_error > self.lowest_error and not self.has_rebooted
+            self.seen["reboot with a right clock"] += self.has_rebooted and not self.has_stepped
+            self.seen["reboot after a step"] += self.has_rebooted and self.has_stepped
+
+    def end_opening(self):
+        self.lowest_error = self.machine.clock_error
+        self.has_rebooted = False
 
     def check(self, name, exists, asked_at):
         """`asked_at`: the time before the call that has shown `exists`."""
@@ -56,7 +89,7 @@ class Model:
         self.deadlines[name] = Deadline(NEVER, NEVER)
 
     def end(self, is_killed):
-        now = time.monotonic()
+        now = self.ended_at = time.monotonic()
         for name in self.held:  # A holder renews its lease after a third of the TTL.
             self.deadlines[name] = Deadline(now + HOLDER_TTL * 0.6, now + HOLDER_TTL) if is_killed else Deadline(0, 0)
         self.held.clear()
@@ -119,7 +152,7 @@ class Model:
         time.sleep(self.rng.choice([0.1, 1, 3]))
 
 
-def live_through(model, world, directory, keyspace):
+def live_through(model, world, directory, keyspace, sets_clock):
     rng = model.rng
     with Program(world, directory) as run:
         if keyspace:
@@ -127,16 +160,22 @@ def live_through(model, world, directory, keyspace):
     with Program(world, directory, keyspace) as run:
         run.do(AsyncQueue(run.db, "queue").put("item"))
     steps = [model.put, model.put, model.put, model.delete, model.read, model.wait]
+    steps += [model.step_clock] * sets_clock
     for _ in range(12):
         pause = rng.choice([0, 0.5, 2, 5, 30, LONG_PAUSE])
         time.sleep(pause)
-        model.opened_at = time.monotonic()
+        if sets_clock and rng.random() < 0.5:
+            model.step_clock()
+        if rng.random() < 0.25:
+            model.reboot()
+        model.begin_opening()
         run = Program(world, directory, keyspace)
         if rng.random() < 0.2:
             time.sleep(rng.uniform(0, 0.04))
             run.kill()
             continue
         with run:
+            model.end_opening()
             if pause == LONG_PAUSE and not keyspace:
                 model.check_leases(run)
             for step in [model.read, model.lock, model.take, *rng.choices(steps, k=rng.randrange(6))]:
@@ -145,12 +184,14 @@ def live_through(model, world, directory, keyspace):
             model.end(is_killed)
             if is_killed:
                 run.kill()
+    model.begin_opening()
     with Program(world, directory, keyspace) as run:
+        model.end_opening()
         run.do(run.db.put("unused", "", ttl=TTLS[-1]))
         run.do(run.db.delete("unused"))
         time.sleep(3)  # A sharded keyspace searches for unused leases only while a program runs.
     time.sleep(LONG_PAUSE)
-    model.opened_at = time.monotonic()
+    model.begin_opening()
     with Program(world, directory, keyspace) as run:
         model.check_leases(run)
 
@@ -159,8 +200,10 @@ def live_through(model, world, directory, keyspace):
 def test_keys_locks_and_items_end_at_their_deadlines(tmp_path, keyspace):
     seen = Counter()
     wanted = [f"{kind} {event}" for kind in ("key", "lock", "item") for event in ("survives", "expires")]
+    wanted += ["step within a boot", "reboot with a right clock", "reboot after a step"]
     for seed in until_seen(range(6), seen, wanted):
         print("seed", seed)
         with virtual_loopback() as world:
-            live_through(Model(random.Random(seed), seen), world, tmp_path / str(seed), keyspace)
+            model = Model(random.Random(seed), seen, world.process.machine)
+            live_through(model, world, tmp_path / str(seed), keyspace, sets_clock=seed % 3 > 0)
     assert all(seen[what] for what in wanted), seen

@@ -27,6 +27,7 @@ from ostraka.database.commands import (
     VERSION_15,
     VERSION_16,
     VERSION_17,
+    VERSION_18,
     Code,
     Failure,
 )
@@ -138,6 +139,8 @@ class Feature(Enum):
 
     TTL_LEASES = VERSION_17, "leases that end with their last key"
     LEASE_CLOCK = VERSION_17, "TTLs that count a directory's downtime", "each member has its own timers for leases"
+
+    BOOT_CLOCK = VERSION_18, "TTLs that measure downtime by the boot clock", "each member has its own timers for leases"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

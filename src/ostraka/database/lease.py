@@ -204,7 +204,7 @@ class Leases:
         return self.clock.time(now) + ttl * SECOND
 
     def mark_clock(self, command: MarkClock, now: ClusterTime) -> None:
-        """Store a reading of the wall clock. The cost rarely depends on the number of leases: see `MAX_DOWNTIME`."""
+        """Store a reading of the clocks. The cost rarely depends on the number of leases: see `MAX_DOWNTIME`."""
         self.clock.mark(command, now)
         if self.clock.downtime > MAX_DOWNTIME:
             downtime = self.clock.take_downtime()

@@ -15,6 +15,8 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from ostraka.system import clocks
+
 from .replacements import redirected, replace, replaces, this_thread
 from .scheduler import SECOND
 
@@ -54,6 +56,7 @@ class Machine:
     address: str
     sync_time: float = 0.001  # Average seconds for an fsync. With 0, no other thread runs during an fsync.
     clock_error: float = 0.0  # Seconds by which its wall clock is ahead.
+    boots: int = 0  # A test counts its reboots here. The monotonic clocks go on.
     disk_bytes: int = 100 << 30
     free_bytes: int = 80 << 30  # Only reported: writes neither change it nor fail.
     volumes: list[Volume] = field(default_factory=list)  # They replace these two figures for their directories.
@@ -93,6 +96,12 @@ replace(time, "clock_gettime_ns", any_clock_ns)
 @replaces(time, "clock_gettime")
 def any_clock(world, clock):
     return any_clock_ns(clock) / SECOND
+
+
+@replaces(clocks, "boot_id")
+def boot_id(world):
+    machine = world.process.machine
+    return f"{machine.address} {machine.boots}".encode()
 
 
 @replaces(time, "sleep")

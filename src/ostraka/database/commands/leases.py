@@ -74,11 +74,18 @@ class LeasesOver(Command, frozen=True, tag=130):
 
 
 class MarkClock(Command, frozen=True, tag=135):
-    """Store a reading of the wall clock in a keyspace's `lease_clock`. Since version 17."""
+    """Store a reading of the wall clock in a keyspace's `lease_clock`. Only the logs of version 17 have it."""
 
     stamp: int  # The cluster time of an entry before the reading.
     time: int  # Nanoseconds since 1970.
     counts_downtime: bool = False  # First advance the clock by the downtime since the last reading.
+
+
+class MarkBootClock(MarkClock, frozen=True, tag=136):
+    """Store a reading of the wall clock, and of a clock that can't be set. Since version 18."""
+
+    boot: bytes = b""  # See `system.clocks.boot_id`.
+    uptime: int = 0  # Nanoseconds since that boot.
 
 
 class LeaseTimeToLive(Command, frozen=True, tag=14):

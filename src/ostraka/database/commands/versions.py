@@ -11,9 +11,20 @@ VERSION_14: Final = 14  # Release 0.5.0.
 VERSION_15: Final = 15  # Release 0.6.0.
 VERSION_16: Final = 16  # Release 0.7.0.
 VERSION_17: Final = 17  # Release 0.12.0.
-COMMAND_VERSION: Final = VERSION_17
+VERSION_18: Final = 18  # Release 0.13.0.
+COMMAND_VERSION: Final = VERSION_18
 """The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
 so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
 """
 
-RELEASED_VERSIONS: Final = (1, VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VERSION_17)
+RELEASED_VERSIONS: Final = (
+    1,
+    VERSION_11,
+    VERSION_12,
+    VERSION_13,
+    VERSION_14,
+    VERSION_15,
+    VERSION_16,
+    VERSION_17,
+    VERSION_18,
+)

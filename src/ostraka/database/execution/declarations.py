@@ -260,6 +260,15 @@ declare(
     pbft=byzantine.refused,
     affects=Affects.NOTHING,
 )
+declare(
+    c.MarkBootClock,
+    reply=c.Done,
+    feature=Feature.BOOT_CLOCK,
+    handler=leases.mark_clock,
+    rules=rules.MAINTENANCE,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
 
 # ---- Users and sessions ----------------------------------------------------------------------------------------------
 

@@ -59,7 +59,7 @@ from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
-from ostraka.server.tasks.downtime import count_downtime, is_alone, record_wall_clock
+from ostraka.server.tasks.downtime import count_downtime, is_alone, record_clocks
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.faulty_members import report_faulty_members, stored_culprits
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
@@ -397,10 +397,11 @@ class ServerNode:
             yield from self.corruption_check.check_first()
         if self._restore is not None:
             yield from self._restore.hear_initial_members()
+        wall_clock, boot = self._platform.wall_clock, self._platform.boot
         if self.member.counts_downtime:
-            yield from count_downtime(self.member, self._platform.wall_clock)
+            yield from count_downtime(self.member, wall_clock, boot)
             self.member.counts_downtime = False
-        record_wall_clock(self.member, self._platform.wall_clock)  # Not earlier: it replaces the last run's reading.
+        record_clocks(self.member, wall_clock, boot)  # Not earlier: it replaces the last run's reading.
         self.member.begin_serving()
         if self._restore is not None and self._platform.restorer is not None:
             for admit in self.on_first_calls:

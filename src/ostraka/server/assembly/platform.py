@@ -38,6 +38,7 @@ class Platform:
         self.rng = rng  # Clients see some of its numbers.
         self.secrets = rng  # The source of tokens and keys.
         self.wall_clock: Callable[[], int] = clock.now  # Nanoseconds since 1970.
+        self.boot = b""  # The id of the boot from which `clock` counts; empty: unknown.
         self.call_last: Callable[[Callable[[], None]], object] = clock.call_soon  # See `LoopClock`.
         self.jitter: Callable[[], float] = lambda: 1.0  # A factor for the interval of a timer that takes samples.
         self.run_in_thread: RunInThread = run_at_once

@@ -19,7 +19,7 @@ from ostraka.transport import clocks
 now: Callable[[], Instant] = boot_time_ns or clocks.monotonic_ns
 """The only clock of a server process, for node and clients, since instants of two clocks can't be compared.
 
-On Linux it also counts the time while the machine sleeps, since a leader lease must not last longer because of that.
+On Linux and macOS it also counts the time while the machine sleeps, so that no leader lease lasts longer.
 """
 
 

@@ -1,6 +1,6 @@
-"""Downtime of a member that is alone: it records the wall clock, and a program's start ends the overdue leases.
+"""Downtime of a member that is alone: it records the machine's clocks, and a program's start ends the overdue leases.
 
-While a leader runs, cluster time and the wall clock advance together. So one reading serves for a whole run, and writes
+While a leader runs, cluster time and these clocks advance together. So one reading serves for a whole run, and writes
 need none. The reading is repeated if the wall clock has moved against the node's own one, as after a suspend.
 
 Design:   docs/decisions/0095-downtime-counts-for-a-directory.md.
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.database.cluster.alarms import corrupt_members
-from ostraka.database.commands import LeaseExpire, ListDueLeases, ListNodes, MarkClock, NodeState, ReadStatus
+from ostraka.database.commands import LeaseExpire, ListDueLeases, ListNodes, MarkBootClock, NodeState, ReadStatus
 from ostraka.database.features import Feature
 from ostraka.database.lease import MAX_HEAP_CHECKS
 from ostraka.errors import OstrakaError, TimedOut
@@ -40,9 +40,9 @@ def is_alone(group: Group) -> bool:
     return all(node.is_member or node.state is NodeState.REMOVED for node in group.query(ListNodes()))
 
 
-def count_downtime(member: Member, wall_clock: Callable[[], int]) -> Waits[None]:
+def count_downtime(member: Member, wall_clock: Callable[[], int], boot: bytes) -> Waits[None]:
     """Advance each keyspace's `lease_clock` by the time since its last use, and end the leases that are due then."""
-    if not member.group.supports(Feature.LEASE_CLOCK) or not is_alone(member.group):
+    if not member.group.supports(Feature.BOOT_CLOCK) or not is_alone(member.group):
         return
     for keyspace in member.served.all():
         group = keyspace.time_map_replica()
@@ -50,7 +50,10 @@ def count_downtime(member: Member, wall_clock: Callable[[], int]) -> Waits[None]
             continue
         try:
             yield within(member.host.clock, STALL_TIMEOUT, Wait(group.read_index))
-            yield proposal(group, MarkClock(group.applied_stamp, wall_clock(), counts_downtime=True))
+            mark = MarkBootClock(
+                group.applied_stamp, wall_clock(), counts_downtime=True, boot=boot, uptime=member.host.clock.now()
+            )
+            yield proposal(group, mark)
             yield from _expire_default(group) if group is member.group else _expire_sharded(keyspace, group)
         except OstrakaError as error:  # The other keyspaces must be usable, and so must the commands for repairs.
             member.host.say(f"the keyspace {keyspace.name or 'default'} may still have expired keys: {error}")
@@ -82,12 +85,12 @@ def _expire_sharded(keyspace: ServedKeyspace, ledger: Group) -> Waits[None]:
         pause = min(2 * pause, MAX_CHECK_PAUSE)
 
 
-def record_wall_clock(member: Member, wall_clock: Callable[[], int]) -> None:
+def record_clocks(member: Member, wall_clock: Callable[[], int], boot: bytes) -> None:
     """Keep a current reading in each group with leases. A server does it, too, since a program may come next."""
 
     def observe(keyspace: ServedKeyspace, group: Group) -> None:
         if group is keyspace.time_map_replica():
-            group.observers.append(_ClockRecorder(member, group, wall_clock).on_entry)
+            group.observers.append(_ClockRecorder(member, group, wall_clock, boot).on_entry)
 
     if not member.group.byzantine:
         member.served.observe_replicas(observe)
@@ -96,10 +99,11 @@ def record_wall_clock(member: Member, wall_clock: Callable[[], int]) -> None:
 class _ClockRecorder:
     """Checks the reading of one group after each entry. While it has leases, it gets entries regularly."""
 
-    def __init__(self, member: Member, group: Group, wall_clock: Callable[[], int]) -> None:
+    def __init__(self, member: Member, group: Group, wall_clock: Callable[[], int], boot: bytes) -> None:
         self._member: Final = member
         self._group: Final = group
         self._wall_clock: Final = wall_clock
+        self._boot: Final = boot
         self._epoch: Epoch | None = None  # That of the last reading.
         self._offset: Duration = 0  # The wall clock minus the node's own one, at the last reading.
 
@@ -107,14 +111,14 @@ class _ClockRecorder:
         member, group = self._member, self._group
         if len(member.group.meta.members.voters) > 1 or group.role != "leader":
             return
-        time = self._wall_clock()
-        offset = time - member.host.clock.now()
+        time, uptime = self._wall_clock(), member.host.clock.now()
+        offset = time - uptime
         if entry.epoch == self._epoch and abs(offset - self._offset) <= MAX_CLOCK_SHIFT:
             return
-        if self._has_leases() and member.group.supports(Feature.LEASE_CLOCK):
+        if self._has_leases() and member.group.supports(Feature.BOOT_CLOCK):
             self._epoch = entry.epoch
             self._offset = offset
-            spawn(member.host, proposal(group, MarkClock(entry.stamp, time)))
+            spawn(member.host, proposal(group, MarkBootClock(entry.stamp, time, boot=self._boot, uptime=uptime)))
 
     def _has_leases(self) -> bool:
         if self._group.id == DEFAULT_GROUP:

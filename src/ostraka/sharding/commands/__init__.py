@@ -21,6 +21,7 @@ from ostraka.database.commands import (
     CompareStates,
     Failure,
     LeaseRenewed,
+    MarkBootClock,
     MarkClock,
     MarkTime,
     MirrorStep,
@@ -43,7 +44,9 @@ from ostraka.sharding.commands.ranges import *
 from ostraka.sharding.commands.replies import *
 
 # Sharded keyspaces share these with the default one.
-_SharedCommand = ReserveKeys | MirrorStep | MarkTime | MarkClock | CompareStates | ReportHash | ReportHashOfCopy
+_SharedCommand = (
+    ReserveKeys | MirrorStep | MarkTime | MarkClock | MarkBootClock | CompareStates | ReportHash | ReportHashOfCopy
+)
 _SharedReply = Failure | LeaseRenewed | SessionBegun | TimeFound
 
 AnyCommand: Final = union_of(Command, __name__) | _SharedCommand

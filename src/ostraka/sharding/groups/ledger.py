@@ -13,7 +13,17 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.database import layout, time_map
-from ostraka.database.commands import Code, Failure, LeaseRenewed, MarkClock, MarkTime, MirrorStep, Reply, ReserveKeys
+from ostraka.database.commands import (
+    Code,
+    Failure,
+    LeaseRenewed,
+    MarkBootClock,
+    MarkClock,
+    MarkTime,
+    MirrorStep,
+    Reply,
+    ReserveKeys,
+)
 from ostraka.database.digest import TrackedTable
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.lease import Leases
@@ -165,6 +175,7 @@ class Ledger(GroupMachine):
             RenewLeases: self._renew_leases,
             ExpireLeases: self._expire_leases,
             MarkClock: self._mark_clock,
+            MarkBootClock: self._mark_clock,
             CorrectLeaseSize: self._correct_lease_size,
             MarkTtlLease: self._mark_ttl_lease,
             BeginSession: self._begin_session,

@@ -33,8 +33,8 @@ call.index = 0
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("version", "longest"), [(1, 20), (11, 54)])
-def test_a_restart_at_any_time_gives_the_same_state(version, longest):
+def test_a_restart_at_any_time_gives_the_same_state():
+    version = 11
     table = DictTable()
     lengths = set()
     objects = load(table, Counter, Groups)
@@ -47,7 +47,7 @@ def test_a_restart_at_any_time_gives_the_same_state(version, longest):
         assert again.objects["Counter"].value.value == number + 1
         assert again.objects["Groups"].value == objects.objects["Groups"].value
         lengths.add(len([key for key in table.rows if key.startswith(b"\0wj")]))
-    assert max(lengths) == longest, "all members must write a checkpoint after the same entry"
+    assert max(lengths) == 54, "all members must write a checkpoint after the same entry"
 
 
 @pytest.mark.medium
@@ -57,8 +57,8 @@ def test_a_smaller_checkpoint_replaces_all_rows_of_the_last_one(restarts, monkey
     table = DictTable()
     objects = load(table, Notes, checkpoint_bytes=1)
     numbers = set()
-    for note in ("x" * 100, *[""] * 30):
-        call(objects, "Notes", "write", "one", note, version=1)
+    for note in ("x" * 100, *[""] * 80):
+        call(objects, "Notes", "write", "one", note, version=11)
         again = load(table, Notes, checkpoint_bytes=1)
         assert again.objects["Notes"].value.notes == {"one": note}
         objects = again if restarts else objects

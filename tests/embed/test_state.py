@@ -354,7 +354,7 @@ def test_an_exception_of_a_signal_is_no_result_of_the_call(handler, kind):
 
 def test_a_change_is_also_reported_after_the_trials(caplog, monkeypatch):
     monkeypatch.setattr(objects, "TRIAL_BYTES", 0)
-    replica = Replica(Box, 100, 1)
+    replica = Replica(Box, 100, 11)
     replica.call("keep", "set")
     assert replica.checkpoint() and "Box.anything changes when it is stored" in caplog.text
 
@@ -374,7 +374,7 @@ def test_a_value_that_equals_nothing_is_no_change(caplog):
         def keep(self):
             self.value = Unequal(float("nan"))
 
-    Replica(Keeper, 1000, 1).call("keep")
+    Replica(Keeper, 1000, 11).call("keep")
     assert not caplog.text
 
 

@@ -2,7 +2,7 @@
 
 A checkpoint is due when the journal is several times as large as the last checkpoint, so its cost per call is constant.
 It also replaces the objects with restored ones, whose sets may have another order. So all members must write it after
-the same log entry, and only a new command version may change `is_checkpoint_due`.
+the same log entry, also when they apply a stored log again. Only a new command version may change `is_checkpoint_due`.
 """
 
 from __future__ import annotations
@@ -109,16 +109,16 @@ class Journal:
     @property
     def wants_checkpoint(self) -> bool:
         """True if the journal is full, and this member can't shorten it alone."""
-        return self._mode.rules is Rules.CONFIRMED and self.is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, [])
+        return self._mode.rules is Rules.CONFIRMED and self.is_checkpoint_due([])
 
-    def is_checkpoint_due(self, version: int, last_requests: list[bytes]) -> bool:
+    def is_checkpoint_due(self, last_requests: list[bytes]) -> bool:
         if SAVE in last_requests:
             return True
         if self.depends_on_stop and not (self._mode.active_code or self._mode.byzantine or self.postponed_until):
             return True  # The upgrade may be taken back, and earlier releases don't know the rows of a stop.
         ratio = 1 if self._mode.byzantine else 2  # The size of a full journal, relative to the checkpoint.
         full = max(self._min_bytes, ratio * self.checkpoint_size)
-        may_be_long = self._mode.active_code or Feature.LONG_JOURNALS.is_on(version, self._mode.byzantine)
+        may_be_long = self._mode.active_code or Feature.LONG_JOURNALS.works_with(self._mode.byzantine)
         if may_be_long and len(self.keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self.checkpoint_size, LONG_JOURNAL_BYTES))
         if self._mode.rules is Rules.CONFIRMED:

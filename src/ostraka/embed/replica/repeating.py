@@ -11,7 +11,6 @@ from typing import Final
 import msgspec
 
 from ostraka.database.call_journal import ENVELOPE, SAVE
-from ostraka.database.features import Feature
 from ostraka.database.objects.methods import UnknownMethods
 from ostraka.embed.pbft.confirmed_checkpoints import ConfirmedCheckpoints
 from ostraka.embed.replica.clean_stops import NO_POSITION, StopRows
@@ -76,7 +75,7 @@ class JournalRepeater:
     def _has_missed_checkpoint(self, requests: list[bytes]) -> bool:
         if self._mode.rules is not Rules.ACTIVE_CODE or self._mode.replays or not self._executor.executes:
             return False
-        is_due = self._journal.is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests)
+        is_due = self._journal.is_checkpoint_due(requests)
         return is_due and requests[-1].startswith((ENVELOPE, SAVE))
 
     def _repeat(self, key: bytes, row: bytes) -> list[bytes]:

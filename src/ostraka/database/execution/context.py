@@ -107,7 +107,7 @@ class Context:
     def count_keys(self, query: Range, most: int) -> int | None:
         """The current number of keys in a range, or any number above `most` if it has more. None: read them."""
         if self.deletions.pending or self.deletions.removed or not self.state.knows(Feature.INDEXED_COUNTS):
-            return None  # The indexes include hidden keys. Older members count large values against the limit.
+            return None  # The indexes include hidden keys. In an older log, large values count against the limit.
         counts, total = self.current_indexes().keys, 0
         start, stop = mvcc.current_row_bounds(query.key, query.range_end)
         while start and total <= most:
@@ -120,11 +120,11 @@ class Context:
         return feature.is_on(self.state.cluster_version, self.byzantine)
 
     def needs_consent(self) -> bool:
-        """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.expiry_reports`."""
+        """True if members may lie, and the log has the rules of `cluster.consent` and `cluster.expiry_reports`."""
         return self.supports(Feature.CONSENT)
 
     def lists_consents(self) -> bool:
-        """True if members may lie, and all of them know the rules of `execution.consents`."""
+        """True if members may lie, and the log has the rules of `execution.consents`."""
         return self.supports(Feature.LOGGED_CONSENT)
 
     def is_full(self) -> bool:
@@ -149,10 +149,13 @@ class Context:
         return self.state.sweep_from is not None or bool(self.deletions.pending)
 
     def may_hide_keys(self) -> bool:
-        """True if a large deletion may run in steps. Older members would remove all keys at once."""
+        """True if a large deletion may run in steps. In an older log, it has removed all keys in one entry."""
+        if self.byzantine:  # A restored cluster of release 77ad1288 has version 12, but no steps.
+            return self.needs_consent()
         return self.state.cluster_version >= _STEPS_VERSION
 
     def has_transactions(self) -> bool:
+        """True if commits are executed at this point of the log."""
         if self.byzantine and not self.state.knows(Feature.TRANSACTIONS):  # Release 77ad1288 has them at version 1.
             return self.table.get(USES_TRANSACTIONS_KEY) is not None or members.all_know_version_12(self.table)
         return self.state.knows(Feature.TRANSACTIONS)

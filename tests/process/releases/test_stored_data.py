@@ -30,7 +30,7 @@ from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.process.conftest import COMMAND, STEADY
 from tests.process.formats import has_newest_format
 from tests.process.recorder import until
-from tests.process.stored import stored_by
+from tests.process.stored import make_large_results, stored_by
 from tests.process.stored.make import ask
 from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
 from tests.releases import RELEASES, since
@@ -89,6 +89,19 @@ def test_data_of_an_earlier_version_can_be_read(release: str, kind: str, tmp_pat
             use_buckets(node.endpoint)
         ask(node, "kv/put", key="AA==", value="MQ==")
     assert store_of(stored) == store_of(node.data) == store
+
+
+@needs_rocksdb
+def test_a_put_survives_that_a_later_version_would_have_refused(tmp_path: Path) -> None:
+    """Release 76601742 has acknowledged it. It is only in the log, in a transaction above `Feature.RESULT_LIMITS`."""
+    stored = stored_by(make_large_results.ARCHIVE) / "data"
+    with closing(open_reader(shutil.copytree(stored / STORE_DIRECTORY, tmp_path / "table"))) as store:
+        assert MvccTable(store, Descriptor().prefix(DEFAULT_GROUP)).get(b"cacknowledged") is None
+    with Cluster(tmp_path, 1, command=COMMAND, flags=STEADY) as cluster:
+        shutil.copytree(stored, cluster.nodes[0].data)
+        cluster.start()
+        found = ask(cluster.nodes[0], "kv/range", key=make_large_results.ACKNOWLEDGED)
+        assert [(pair["value"], pair["mod_revision"]) for pair in found.get("kvs", ())] == [("MQ==", "3")]
 
 
 def use_buckets(endpoint: str) -> None:

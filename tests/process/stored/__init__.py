@@ -1,6 +1,7 @@
 """The data that each release has stored: one archive, named after its commit. The modules `make*` write the data.
 
 `sqlite_format_1.tar.gz` has the first directory on SQLite. The archives of releases after 0.11.0 have their own.
+`large_results.tar.gz` has one more directory of 76601742: see `make_large_results`.
 """
 
 import atexit

@@ -31,7 +31,8 @@ def validate(
     """The transaction that executes a commit's writes, or the reason to refuse it.
 
     `revision`: the store's. `oldest`: before this revision, a compaction or a restore may have removed changes.
-    `uses_history`: the history is complete, and no member counts all rows of a long range against the limit.
+    `uses_history`: the history is complete, and the entry is no older than `Feature.HISTORY_VALIDATION`.
+    Before it, all rows of a long range count against the limit.
     """
     if commit.revision > revision:
         return error_messages.FUTURE_REVISION

@@ -11,7 +11,7 @@ Such a check is a *gate*. Gates serve stored data, so they stay when no node of 
   and so does a cluster whose nodes are upgraded one by one.
 
 Design:   docs/decisions/0012-versions-side-by-side.md.
-Evidence: tests/database/test_features.py.
+Evidence: tests/database/test_features.py, tests/releases/test_stored_logs.py.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 All state is in the table. Its `Context` caches sessions, leases, users, the row `z` and the digest's sums. It is
 loaded again when the database gets another table. `layout` declares all kinds of rows.
+
+An entry is applied by the rules of its command version, so that a stored log keeps its meaning: see `features`.
 """
 
 from __future__ import annotations
@@ -137,7 +139,7 @@ class Database:
             cluster.remove_alarms_of_former_members(context, current.everyone())
             if context.lists_consents():
                 consents.after_new_members(context)
-            if context.state.knows(Feature.PROMPT_ALARM_ENDS):  # Older members store this only with the next change.
+            if context.state.knows(Feature.PROMPT_ALARM_ENDS):  # Older logs store it with the next change.
                 context.tracked.put(STATE_KEY, encode(context.state))
             handlers.choose(context)
 
@@ -192,7 +194,7 @@ class Database:
         budget.in_session = False
         if not budget.is_storable:
             context.sessions.keep_reply(request, _REPLY_DISCARDED, context.user)
-        elif reply == _RESULTS_OMITTED:  # An older member stores the results, and discards other replies for them.
+        elif reply == _RESULTS_OMITTED:  # In an old log, the results were stored, and have displaced other replies.
             context.sessions.keep_reply(request, reply, context.user, budget.result_bytes)
         elif reply not in _NOT_KEPT:
             context.sessions.keep_reply(request, reply, context.user)
@@ -210,7 +212,7 @@ class Database:
         return _encode(context.handlers[type(command)](context, command))
 
     def _begin_signed_session(self, request: Request) -> bytes:
-        """Begin a session for the key that signed this request, as members do before command version 13."""
+        """Begin a session for the key that signed this request, as in a log before command version 13."""
         try:
             command = decode_command(request.payload)
         except (*UNDECODABLE, RecursionError):

@@ -164,8 +164,8 @@ class ResultBudget:
     def __init__(self, strict: bool = True) -> None:
         """`strict`: commands above the limits are refused.
 
-        Otherwise the cluster may have older members, which execute every command. Then such a command is executed, and
-        only its reply is replaced by `RESULTS_OMITTED`.
+        Otherwise the entry is older than `Feature.RESULT_LIMITS`, and its release has executed every command. So such a
+        command is executed, and only its reply is replaced by `RESULTS_OMITTED`.
         """
         self.strict: Final = strict
         self.awaited = True  # True if a caller of this member waits for the reply to the current command.

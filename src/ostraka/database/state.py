@@ -36,7 +36,7 @@ class DatabaseState(msgspec.Struct, array_like=True):
     full_members: tuple[NodeId, ...] = ()  # The members that have no disk space left, in ascending order.
 
     def knows(self, feature: Feature) -> bool:
-        """True if all nodes know the feature."""
+        """True if the log has reached the feature's version. Older entries keep their rules: see `features`."""
         return feature.is_in(self.cluster_version)
 
 

@@ -135,15 +135,14 @@ def set_version(table: TrackedTable, command: MemberVersion) -> Done | Failure:
 def with_version(info: MemberInfo, version: int) -> MemberInfo:
     """The attributes that a member of a PBFT cluster publishes. They announce its command version.
 
-    Older members refuse `MemberVersion` there, and all states must stay equal. But they store two fields that they
-    don't use. An older program also overwrites them at its start, which withdraws the announcement.
+    PBFT has refused `MemberVersion` since the first release, so stored logs have the version in two unused fields.
     """
     urls = (*info.peer_urls, f"version:{version}") if Feature.CONSENT.is_in(version) else info.peer_urls
     return msgspec.structs.replace(info, peer_urls=urls, learner=Feature.TRANSACTIONS.is_in(version))
 
 
 def all_know_version_12(table: Table) -> bool:
-    """True unless a member of a PBFT cluster was an older release at its last start: see `with_version`."""
+    """True if each member of a PBFT cluster has announced version 12 at its last start: see `with_version`."""
     return all(registration.member.learner for registration in known_members(table).registrations)
 
 

@@ -80,7 +80,7 @@ def place(table: TrackedTable, group: GroupId, voters: Sequence[NodeId], replica
 
 
 def store_settings(table: TrackedTable, keyspace: Keyspace, settings: KeyspaceSettings) -> None:
-    """Store a keyspace's settings. The row omits the defaults at its end, since older nodes refuse later fields."""
+    """Store a keyspace's settings. The row omits the defaults at its end, so an old log gives its original row."""
     fields = list(msgspec.structs.astuple(settings))
     for field in reversed(OPTIONAL_SETTINGS.values()):
         if fields[-1] != field.default:

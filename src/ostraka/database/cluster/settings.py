@@ -23,7 +23,7 @@ from ostraka.model.placement import OPTIONAL_SETTINGS
 class Setting(NamedTuple):
     """The rules of an optional field of `KeyspaceSettings`."""
 
-    feature: Feature  # Older nodes can't read a record that has the field.
+    feature: Feature  # Before its version, a log's command is refused, and no record has the field.
     check: Callable[[Table, Any], str]  # Returns the reason to refuse a value of the right type; "": it is valid.
 
 
@@ -43,7 +43,7 @@ assert SETTINGS.keys() == OPTIONAL_SETTINGS.keys(), "each optional field of Keys
 
 def configure(table: TrackedTable, command: ConfigureKeyspace, version: int) -> Done | Failure:
     """Change a setting in a cluster with this command version."""
-    # A member that knows a later setting must answer as those that don't.
+    # An entry of a stored log must get the reply of its release, which lacked the later settings.
     known = sorted(name for name, setting in SETTINGS.items() if setting.feature.is_in(version))
     if command.setting not in known:
         reason = f"this cluster can't set {command.setting[:80]!r}: upgrade it, or give one of {', '.join(known)}"

@@ -49,7 +49,7 @@ def decode_command(payload: bytes) -> Command:
     try:
         return decode_strictly(payload)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        # Older members skip all but three fields of a fingerprint.
+        # Version 15 has skipped all but three fields of a fingerprint, so its logs may have any others.
         # Other fields from a Byzantine node must not make members disagree.
         fields = _decode_fields(payload)
         if len(fields) < 3 or msgspec.msgpack.decode(fields[0], type=int) != AnnounceCode.__struct_config__.tag:

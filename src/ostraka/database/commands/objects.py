@@ -46,11 +46,11 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     agreed: tuple[tuple[str, str], ...] = ()  # The database sets it: see `agreed_values`.
 
     def former(self) -> Fingerprint:
-        """The fingerprint that older members have for this program."""
+        """The fingerprint that this program has in logs and rows before `Feature.VALUES_AS_CODE`."""
         return Fingerprint(self.former_name or self.name, self.former_parts or self.parts, self.methods)
 
     def swapped(self) -> Fingerprint:
-        """Convert to the form in a proposal, or back. Older members read only its first three fields.
+        """Convert to the form in a proposal, or back. Version 15 applies only its first three fields.
 
         The proposer can't choose one form: after a crash, its table may not know that the upgrade has ended.
         """

@@ -11,7 +11,8 @@
 | members, alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
 | anything else | is refused |
 
-Before version 13, all replies are those of older members, which check only the commands about members and the version.
+A stored log before version 13 keeps its rules, which check only the commands about members and the version. Such a log
+may have any command of version 11 or 12, since a restore gives a cluster the version of its release.
 
 Evidence: tests/database/cluster/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """

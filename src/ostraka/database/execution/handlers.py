@@ -48,12 +48,12 @@ def choose(context: Context) -> None:
             execute = _with_rule(declared.rules.mirror, context.mirror.write_refusal, execute)
         if context.byzantine:
             execute = declared.pbft(context, execute)
-        # Older members can't decode a later command. A session stores the refusal, so it must be the same as theirs.
+        # In a stored log, a later command was refused as unknown. It must have no effect now, and the same reply.
         context.handlers[kind] = execute if is_known else _refuse_unknown
 
 
 def _is_known(context: Context, feature: Feature | None) -> bool:
-    """True if all members know the commands of a feature. If PBFT lacks it, their rule for PBFT refuses them."""
+    """True if the log's version has the commands of a feature. If PBFT lacks it, their rule for PBFT refuses them."""
     if feature is None:
         return True
     return context.supports(feature) if isinstance(feature.pbft, Pbft) else context.state.knows(feature)
@@ -71,7 +71,7 @@ def _then_choose(execute: Handler, context: Context, command: Command) -> Reply:
 
 
 def _first_transaction(context: Context, command: Command) -> Reply:
-    """Refuse a commit or a reservation as older members do, while there are any."""
+    """Refuse a commit or a reservation as the log's release did, until all members have announced version 12."""
     if not context.has_transactions():
         return error_messages.UNKNOWN_COMMAND
     context.tracked.put(USES_TRANSACTIONS_KEY, b"")

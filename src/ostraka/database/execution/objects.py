@@ -52,7 +52,7 @@ def _refusal(context: Context, command: Any) -> Reply | None:
     if context.byzantine and not (context.submitter and context.submitter == command.member):
         return error_messages.NOT_THE_MEMBER_ITSELF
     if isinstance(command, commands.AnnounceCode) and not context.supports(Feature.VALUES_AS_CODE):
-        own = command.fingerprint  # Older members measure only these fields.
+        own = command.fingerprint  # In a log of version 15, only these fields count for the limit.
         command = msgspec.structs.replace(command, fingerprint=(own.name, own.parts, own.methods))
     if not isinstance(command, commands.AnswerObjects) and len(commands.encode(command)) > MAX_STATEMENT_BYTES:
         return error_messages.RECORD_TOO_LARGE
@@ -79,7 +79,7 @@ def _reload(context: Context) -> None:
         context.application.load()
 
 
-# Commands that also work before `Feature.OBJECT_DEPLOYS`. Their replies must be those of older members.
+# Commands that also work before `Feature.OBJECT_DEPLOYS`. Stored logs have them, so their replies must stay.
 
 
 def call(context: Context, command: commands.Calls) -> Reply:

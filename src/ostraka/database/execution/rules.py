@@ -1,6 +1,6 @@
 """The rules of commands under alarms, behind a fence and in a mirror. `declarations` gives each command its `Rules`.
 
-All members must refuse the same commands with the same reply. So a released rule changes only with a new `Feature`.
+A stored log must keep its refusals and their replies. So a released rule changes only with a new `Feature`.
 """
 
 from __future__ import annotations

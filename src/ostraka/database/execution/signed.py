@@ -81,7 +81,7 @@ def execute_once(context: Context, request: Request) -> bytes:
     """Execute a signed request, or return the stored reply if its session has executed it before."""
     key, command = request.signature[:KEY_BYTES], decode_signed(request.payload)
     if type(command) in _SINCE_VERSION_14 and not context.lists_consents():
-        command = None  # Older members can't decode it, and all must store the same reply.
+        command = None  # Version 13 could not decode it, and its logs must keep their replies.
     context.submitter = 0
     if not request.client:
         return _encode(_begin_session(context, key, command))
@@ -106,7 +106,7 @@ def _is_only_a_member(context: Context, key: bytes) -> bool:
 
 def _begin_session(context: Context, key: bytes, command: Command | None) -> Reply:
     sessions, auth = context.sessions, context.auth
-    if isinstance(command, commands.RegisterSession):  # From a client of an earlier release, which has no user.
+    if isinstance(command, commands.RegisterSession):  # Stored logs have it from clients before 0.4.0, without a user.
         if auth.enabled:
             return error_messages.USER_EMPTY
         client = sessions.begin(command.nonce, context.index, context.position, key)
@@ -140,7 +140,7 @@ def _execute(context: Context, key: bytes, command: Any) -> Reply:
     caller = context.auth.caller_with(key)
     context.user = caller.user
     if type(command) is commands.TtlLeaseGrant and not context.supports(Feature.TTL_LEASES):
-        return error_messages.UNKNOWN_COMMAND  # Older members can't decode it, and all must store the same reply.
+        return error_messages.UNKNOWN_COMMAND  # In an older log, it was refused, and must have no effect now.
     if type(command) in _WITH_PERMISSIONS:
         return users.execute_for(caller, context, command)
     if type(command) is commands.LeaseRenew:

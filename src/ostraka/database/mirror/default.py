@@ -2,6 +2,8 @@
 
 The row `pn` holds the last `ReportNotCopied`. The row `pu` exists if the mirror keeps its own users.
 
+Each check of a `Feature` lets a step in a stored log have the outcome that it had in its release.
+
 Evidence: tests/mirror/test_steps.py.
 """
 

@@ -127,7 +127,7 @@ class MirrorSteps(ABC):
         """False if a lease is known to have no key."""
 
     def _has_fences(self) -> bool:
-        """True if all replicas know the action `Fence`."""
+        """True if the log's version has the action `Fence`."""
         return True
 
     @property

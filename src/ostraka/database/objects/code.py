@@ -197,7 +197,7 @@ class Codes:
             own = msgspec.structs.replace(
                 own, agreed=tuple(agreed_values(command, announced, members, self.max_faulty()))
             )
-        fingerprint = own if has_values else (own.name, own.parts, own.methods)  # Older members store only these.
+        fingerprint = own if has_values else (own.name, own.parts, own.methods)  # Version 15 has stored only these.
         row = encode(msgspec.structs.replace(command, fingerprint=fingerprint, edited=edited))
         self._tracked.put(_key_of(command.member), row)
         return _decode_announcement(row)

@@ -20,7 +20,7 @@ from ostraka.database.objects.code import member_ids
 from ostraka.errors import NewerFormat
 from ostraka.model.machine import Table
 
-# Older members lack this row, so comparisons and digests must leave it out.
+# Not every release has written this row when it applied the log, so comparisons and digests must leave it out.
 _ROW: Final[bytes] = layout.OWN_OBJECTS + layout.ANNOUNCED_METHODS
 
 Signature = tuple[str, int]

@@ -56,7 +56,7 @@ class CallDecoder:
         calls = encoded.removeprefix(EXACT) if self._may_be_exact or self._mode.active_code else encoded
         try:
             return self._without_reads(self._program.decode_calls(calls))
-        except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.
+        except RecursionError:  # Stored calls have any depth that their sender's stack could encode.
             limit = sys.getrecursionlimit()
             sys.setrecursionlimit(2 * limit)
             try:

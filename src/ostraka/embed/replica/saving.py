@@ -32,7 +32,7 @@ class CheckpointWriter:
         checkpoint, journal = self.continue_from_checkpoint(is_exact), self._journal
         if checkpoint is None:
             return
-        if self._mode.rules is Rules.OWN_CODE:  # Earlier releases must be able to read it.
+        if self._mode.rules is Rules.OWN_CODE:  # An old log must give the rows of its release, which had no header.
             checkpoint.header = None
         for key in journal.keys:
             journal.rows.delete(key)

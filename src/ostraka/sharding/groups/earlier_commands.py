@@ -1,6 +1,7 @@
 """The commands that only releases up to 0.4.0 propose.
 
-Their logs and nodes may still have such commands, so the effects must never change.
+Stored logs have such commands, and so has an old directory's log until its version rises. Their effects must never
+change.
 """
 
 from __future__ import annotations
@@ -192,7 +193,7 @@ class EarlierCommands:
     def _try(self, command: Execute) -> tuple[Response | Failure, tuple[KeyRange, ...], tuple[Write, ...]]:
         """The result of a command on the newest versions, the other keys that it reads, and its writes.
 
-        A plain `Execute` has no limits, because older members execute it in any case. Only its result may be omitted.
+        A plain `Execute` has no limits, since its release executed it in any case. Only its result may be omitted.
         """
         strict, start, compacted = isinstance(command, ExecuteWithinLimits), command.txn.start, self._state.compacted
         if strict and self._deleted_bytes > MAX_ENTRY_DELETED_BYTES:

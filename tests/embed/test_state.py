@@ -241,8 +241,12 @@ from dataclasses import dataclass
 from unittest.mock import MagicMock
 sys.modules["rocksdict"] = MagicMock()  # The release imports it, but this program opens no store.
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import ReplicatedObjects
+try:
+    from ostraka.embed.classes.definition import Definition, encode
+    from ostraka.embed.replica.objects import ReplicatedObjects
+except ModuleNotFoundError:  # The release has them in other modules.
+    from ostraka.embed.definition import Definition, encode
+    from ostraka.embed.objects import ReplicatedObjects
 from tests.database.dict_table import DictTable
 
 @dataclass

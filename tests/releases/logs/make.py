@@ -21,7 +21,7 @@ def add_log(name, commit, release):
     save(name, logs)
 
 
-def main():
+def store_missing_logs():
     for commit in COMMITS.read_text().split():
         with running(commit) as release:
             for name, script in SCRIPTS.items():
@@ -31,4 +31,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    store_missing_logs()

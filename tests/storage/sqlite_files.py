@@ -20,6 +20,13 @@ def opened(path: Path, **settings) -> SqliteStore:
     return store
 
 
+def free_held_space(store: SqliteStore, is_full: bool = False) -> None:
+    """Do what a check of the disk does, and wait for the result."""
+    store._writer._thread.submit(lambda: None).result()
+    store.free_held_space(is_full)
+    store._writer._thread.submit(lambda: None).result()
+
+
 def rows_of(store) -> dict[bytes, bytes]:
     return dict(store.items(b"", b"\xff", False))
 

@@ -14,14 +14,14 @@ from random import Random
 
 import pytest
 
-from ostraka.errors import Corruption, StorageError
+from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.storage.sqlite import file
 from ostraka.storage.stores import open_reader, open_without_writing
 from ostraka.storage.table.damage import marked_damage
 from tests.seeds import IS_SOAK, share
 from tests.storage.sqlite_disk import after_power_cut, watched_disk
-from tests.storage.sqlite_files import FILE, WAL, change, flip, opened, rows_of
-from tests.storage.table_steps import LOOPS, P, compact, flush
+from tests.storage.sqlite_files import FILE, WAL, change, flip, free_held_space, opened, rows_of
+from tests.storage.table_steps import LOOPS, P, compact
 
 pytestmark = pytest.mark.medium
 
@@ -272,8 +272,11 @@ def test_flushes_continue_while_only_the_main_file_can_not_grow(tmp_path):
     with watched_disk() as disk, closing(opened(tmp_path)) as store:
         disk.fault = lambda operation, name: sqlite3.SQLITE_FULL if (operation, name) == ("write", FILE) else 0
         change(store, rows, Random(6))
-        assert store.backlog() >= (tmp_path / WAL).stat().st_size > 0
+        expected_size = (tmp_path / FILE).stat().st_size + store.backlog()
+        assert store.backlog() > 0
+        with pytest.raises(Overloaded, match="make room"):
+            compact(store)
         disk.fault = lambda operation, name: 0
-        flush(store)
-        assert store.backlog() == 0
+        free_held_space(store)
+        assert store.backlog() == 0 and (tmp_path / FILE).stat().st_size == expected_size
     assert not is_noticed(tmp_path, rows)

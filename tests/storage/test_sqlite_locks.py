@@ -9,7 +9,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.storage.sqlite_files import FILE, WAL, opened
+from tests.storage.sqlite_files import FILE, WAL, free_held_space, opened
+from tests.storage.table_steps import flush
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("locks between processes")]
 
@@ -72,6 +73,31 @@ def test_a_visitor_changes_no_file_of_an_owner_that_has_copied_them(tmp_path, be
     assert owner.returncode == 0
     with closing(opened(path)) as store:
         assert store.read(b"later") == bytes(20 << 20)
+
+
+READER = """
+import sys, pathlib
+from ostraka.storage.stores import open_reader
+reader = open_reader(pathlib.Path(sys.argv[1]))
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+def test_the_store_names_the_process_that_holds_its_wal_and_frees_it_afterwards(tmp_path):
+    with closing(opened(tmp_path)) as store:
+        command = [sys.executable, "-c", READER, tmp_path]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
+            reader.stdout.readline()
+            store.write({b"key": bytes(100_000)})
+            flush(store)
+            free_held_space(store)
+            held = store.held_space()
+            assert held.size == (tmp_path / WAL).stat().st_size > 100_000 and held.refusals == 2
+            assert held.process == (0 if sys.platform == "win32" else reader.pid)
+            reader.kill()
+        free_held_space(store)
+        assert store.held_space().size == (tmp_path / WAL).stat().st_size == 0
 
 
 LEAVES_A_CHILD = """

@@ -18,7 +18,7 @@ from ostraka.storage.sqlite import file, tree
 from ostraka.storage.stores import open_reader, open_without_writing
 from tests.database.large_results import MB, at_most
 from tests.seeds import long_search, share
-from tests.storage.sqlite_files import FILE, WAL, change, contents_of, opened, rows_of
+from tests.storage.sqlite_files import FILE, WAL, change, contents_of, free_held_space, opened, rows_of
 from tests.storage.table_steps import P, compact, flush
 
 
@@ -90,7 +90,7 @@ def test_sparse_leaves_are_merged_and_their_space_is_returned(tmp_path):
         assert len(ids_below(store, store._root)) < 150 and (tmp_path / FILE).stat().st_size < 300_000
 
 
-def test_the_space_that_a_view_has_kept_returns_after_a_later_flush(tmp_path):
+def test_the_space_that_a_view_has_kept_returns_after_its_release(tmp_path):
     with closing(opened(tmp_path, cache_size=0)) as store:
         store.write({P + b"%d" % number: bytes(10_000) for number in range(200)})
         flush(store)
@@ -98,10 +98,10 @@ def test_the_space_that_a_view_has_kept_returns_after_a_later_flush(tmp_path):
         store.drop(P)
         assert compact(store) is None
         assert len([*pinned.scan(b"", None)]) == 200
+        assert store.held_space().delays_compaction
         pinned.release()
-        flush(store)
-        store._writer._thread.submit(lambda: None).result()
-        assert directory_size(tmp_path) < 100_000
+        free_held_space(store)
+        assert directory_size(tmp_path) < 100_000 and not store.held_space().delays_compaction
 
 
 def test_writes_do_not_wait_for_a_slow_disk_but_stall(tmp_path):

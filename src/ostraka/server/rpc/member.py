@@ -17,6 +17,7 @@ from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
 from ostraka.server.admission.gates import Gates
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.backup.store_readers import StoreReaders
 from ostraka.server.keyspaces.copies import AwaitedCopies
 from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
@@ -77,6 +78,7 @@ class Member:
     served: ServedKeyspaces  # All keyspaces. Set by `router_of`.
     counts_downtime = False  # True from a program's start until the end of `downtime.count_downtime`.
     awaits_version = False  # True during `MemberLifecycle.await_version`.
+    is_bootstrapping = False  # True until `backup.auto_restore` has ended.
     is_stopping = False  # True once `stop` was called.
     is_departing = False  # True just before its removal: see `services.cluster.departure`.
     has_leader = True  # False if none was known for `leader_timeout`.
@@ -130,13 +132,13 @@ class Member:
         self._quota_headroom = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
-        self.is_bootstrapping = False  # True until `backup.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
         self.pending_calls: Final[dict[PendingCall, Instant]] = {}  # Calls with their deadlines, the earliest first.
         self.fence: Final = WriteFence(host, group, self.pending_calls)
         self.start_backup = start_backup  # None: the data is only in memory.
+        self.store_readers: Final = StoreReaders(host)
         self.keyspaces = keyspaces  # The groups of the sharded keyspaces, and their placement.
         self.watches: Final[list[Watch]] = []  # One for each keyspace that was watched.
         self.buckets = buckets

@@ -59,6 +59,7 @@ MAX_REWRITE_WAIT: Final[Duration] = 60 * SECOND  # Steady updates may always lea
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
 _CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
+_ABORT_GAIN: Final = 0.25  # The part of `MIN_FREE_BYTES` that is worth the abort of a backup.
 _CATCH_UP: Final = "catch up for quota"  # The key of a task.
 _QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
 _FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
@@ -142,7 +143,8 @@ class DiskSpaceMonitor:
     def is_returning_space(self) -> bool:
         """True while compacted history is being removed in a hurry, from the table or from its files."""
         is_due = self._must_return_space and self._can_rewrite and self.compactions() != self._compacted
-        return self._rewrites > 0 or is_due or _CATCH_UP in self._member.host.task_keys
+        is_delayed = self._member.host.store.held_space().delays_compaction
+        return self._rewrites > 0 or is_due or is_delayed or _CATCH_UP in self._member.host.task_keys
 
     def rewriting_time(self) -> Duration:
         """The time for which compactions of the files have been running, or waiting for a backup."""
@@ -169,15 +171,15 @@ class DiskSpaceMonitor:
 
     def headroom_beyond_puts(self) -> int:
         """The free bytes beyond the margin that puts need. Negative if puts are refused, or may soon be."""
-        return self._free() - self._member.free_for_puts
+        return self._free_after_backups() - self._member.free_for_puts
 
     def headroom(self) -> int:
         """The bytes by which the data can grow. Retained segments count as free, since they are deleted meanwhile."""
-        return max(self._free() + self._member.host.log.wal.retained_size() - self.min_free, 0)
+        return max(self._free_after_backups() + self._member.host.log.wal.retained_size() - self.min_free, 0)
 
     def missing_on_disk(self) -> int:
         """The bytes of files that must go before a full node accepts puts again."""
-        return max(self._free_for_recovery() - self._free(), 0)
+        return max(self._free_for_recovery() - self._free_after_backups(), 0)
 
     def missing_in_quota(self) -> int:
         """The same for the quota, without compression."""
@@ -189,6 +191,9 @@ class DiskSpaceMonitor:
         # The refused request is forgotten once the data has shrunk: see `_measure_quota`.
         target = max(target - needed, min(target, used_then * _QUOTA_RECOVERY_RATIO))
         return max(member.size_in_use() - int(target), 0)
+
+    def _free_after_backups(self) -> int:
+        return self._free() + self._member.store_readers.lent()
 
     def _free_for_recovery(self) -> int:
         """Puts must not use the space of a reserve that was released."""
@@ -226,6 +231,7 @@ class DiskSpaceMonitor:
         member = self._member
         overview: DatabaseStatus = member.group.query(ReadStatus())
         full = tuple([node for kind, node in overview.alarms if kind == AlarmKind.NOSPACE])
+        member.store_readers.check(self._free(), member.free_for_puts, int(self.min_free * _ABORT_GAIN))
         headroom = self.headroom()
         keyspaces = member.keyspaces
         member.raises_alarms = keyspaces.is_member
@@ -235,6 +241,7 @@ class DiskSpaceMonitor:
         self._was_raised = is_raised
         reason = self._why_full(is_raised)
         member.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
+        member.host.store.free_held_space(reason != "")
         keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
         if member.quota:
             keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
@@ -337,7 +344,9 @@ class DiskSpaceMonitor:
 
     def _why_full(self, was_full: bool) -> str:
         """The reason why there is no space, or "". `was_full`: there was none before."""
-        free, quota = self._free(), self._member.quota
+        # Lent space returns in a moment, since its backups were just aborted. Until then, flushes must still fit.
+        free = min(self._free_after_backups(), self._free() + self.min_free // 2)
+        quota = self._member.quota
         needed = self._free_for_recovery() if was_full else self.min_free
         if free < needed:
             recovered = max(self._recovered_free, needed) >> 20

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.errors import Corruption, StorageError
+from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.sqlite import file, tree
 from ostraka.storage.sqlite.file import HEAD_ID, Connection, Head, SuspectedDamage
@@ -29,7 +29,7 @@ from ostraka.storage.sqlite.tree import Child, Edit, Node, Ref
 from ostraka.storage.sqlite.writer import Save, Writer
 from ostraka.storage.table.backing import Batch, Pinned, successor
 from ostraka.storage.table.damage import SQLITE_FILE, marked_damage, note_damage, require_undamaged
-from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed
+from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed, HeldSpace
 
 _SAVES_PER_MEMTABLE: Final = 4  # The event loop encodes a whole save at once.
 _MAX_WAITING_SAVES: Final = 2
@@ -124,7 +124,22 @@ class SqliteStore(SqliteReader):
         self._save(partial(self._report, done, "table.flush", perf_counter(), mebibytes))
 
     def compact(self, done: Compacted) -> None:
-        self._save(partial(self._report, done, "defrag", perf_counter(), 1), shrinks=True)
+        def compacted(failure: StorageError | None) -> None:
+            done(failure or self._lack_of_space())
+
+        if refusal := self._lack_of_space():
+            raise refusal
+        self._save(partial(self._report, compacted, "defrag", perf_counter(), 1), shrinks=True)
+
+    def held_space(self) -> HeldSpace:
+        writer, size, process = self._writer, 0, 0
+        if writer.is_held:
+            with suppress(OSError):
+                size, process = (self._path / file.WAL_FILE).stat().st_size, self._locks.reading_process()
+        return HeldSpace(size, process, writer.refusals, writer.delays_compaction)
+
+    def free_held_space(self, is_full: bool) -> None:
+        self._writer.resume(shrinks=is_full)
 
     def live_size(self, prefix: bytes) -> int:
         return int(self._size(prefix) * self._writer.overhead)
@@ -143,10 +158,7 @@ class SqliteStore(SqliteReader):
 
     def backlog(self) -> int:
         """Each page goes to the WAL first, and from there to the main file."""
-        wal = 0
-        with suppress(OSError):
-            wal = (self._path / file.WAL_FILE).stat().st_size
-        return 2 * self._unwritten_bytes() + wal
+        return 2 * self._unwritten_bytes() + self._writer.missing_bytes
 
     def has_spare_space(self) -> bool:
         return shutil.disk_usage(self._path).free > self.backlog() + 2 * _SAVES_PER_MEMTABLE * self._save_bytes
@@ -167,6 +179,11 @@ class SqliteStore(SqliteReader):
         error = super().missing_original(key)
         self._mark(error)
         return error
+
+    def _lack_of_space(self) -> Overloaded | None:
+        if not self._writer.lacks_space:
+            return None
+        return Overloaded(f"the disk of {self._path} has no space to move {file.WAL_FILE} into place: make room there")
 
     def _size(self, prefix: bytes) -> int:
         root = self._root

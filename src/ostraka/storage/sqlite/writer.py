@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from threading import Lock
@@ -22,9 +21,9 @@ from ostraka.storage.table.table import Flushed
 _ROWS_PER_STATEMENT: Final = 400  # After each statement, this thread waits for the interpreter lock.
 _MAX_SEARCHED_PAGES: Final = 30_000_000  # In a step. For each page that it returns, SQLite may search all free ones.
 _MAX_OVERHEAD: Final = 2.0  # Otherwise the fixed pages would count as the data of an almost empty store.
-_CHECKPOINT: Final = "pragma busy_timeout = 10; pragma wal_checkpoint(truncate)"  # It waits only for short reads.
+_SHORT_READ_MILLISECONDS: Final = 10  # A checkpoint waits only that long for readers.
 _USED_PAGES: Final = """
-    select page_count - freelist_count, exists (select died from garbage) from pragma_page_count, pragma_freelist_count
+    select page_count, freelist_count, exists (select died from garbage) from pragma_page_count, pragma_freelist_count
 """
 
 
@@ -66,10 +65,23 @@ class Writer:
         self._size = 0  # Bytes of the rows as of the last save.
         self._compacted: Final[list[Flushed]] = []
         self._must_shrink = self._is_closing = False
+        self._compacted_save = 0  # The number of the last compaction's save.
+        self._has_garbage = False
+        self.delays_compaction = False  # See `HeldSpace`.
+        self.is_held = False  # True if a reader has prevented the last checkpoint.
+        self.lacks_space = False  # True if a full disk has prevented it.
+        self.refusals = 0  # See `HeldSpace`.
+        self.missing_bytes = 0  # The bytes by which the main file has yet to grow.
 
     def submit(self, save: Save) -> None:
         self.unwritten.append(save)
         self._thread.submit(self._work)
+
+    def resume(self, shrinks: bool) -> None:
+        """Try again what had to wait for a reader or for space. `shrinks`: also return the free pages."""
+        has_work = shrinks or self.is_held or self.lacks_space or self._has_garbage
+        if has_work and not self._is_closing and not self._working.locked():
+            self._thread.submit(self._resume, shrinks)
 
     def unwritten_record(self, number: int) -> bytes | None:
         """The record with this id, if SQLite may not have it."""
@@ -84,11 +96,20 @@ class Writer:
         self._thread.shutdown()
         self._db.close()
 
+    def _resume(self, shrinks: bool) -> None:
+        with self._working:
+            self._must_shrink = self._must_shrink or shrinks
+            if self.is_held or self.lacks_space:
+                self._attempt(partial(self._checkpoint, wait_milliseconds=0))
+        self._work()
+
     def _work(self) -> None:
         with self._working:  # At Python's exit, the caller's thread runs this, too.
             while self.unwritten or (not self._is_closing and self._attempt(self._clean)):
                 if self.unwritten:
                     self._finish(self.unwritten[0])
+            if self.failure is not None or not (self._must_shrink or self.is_held or self.lacks_space):
+                self.delays_compaction = False
             while self._compacted and not self._is_closing:
                 self._compacted.pop(0)(self.failure)
 
@@ -98,7 +119,8 @@ class Writer:
             self._failed_records.update(save.records)
         del self.unwritten[0]
         if save.shrinks:
-            self._must_shrink = True
+            self._must_shrink = self.delays_compaction = True
+            self._compacted_save = save.head.number
             self._compacted.append(save.done)
         else:
             save.done(self.failure)
@@ -137,14 +159,19 @@ class Writer:
         if ids:
             self._db.run(f"delete from records where id in ({','.join(map(str, ids))})")
 
-    def _checkpoint(self) -> None:
+    def _checkpoint(self, wait_milliseconds: int = _SHORT_READ_MILLISECONDS) -> None:
         """Move the WAL into the main file. While a backup reads, or the disk is full, the WAL stays valid."""
-        with suppress(DiskFull):
-            self._db.run_script(_CHECKPOINT)
+        self._db.run(f"pragma busy_timeout = {wait_milliseconds}")
+        try:
+            self.is_held, self.lacks_space = bool(self._db.run("pragma wal_checkpoint(truncate)")[0][0]), False
+        except DiskFull:
+            self.is_held, self.lacks_space = False, True
+        self.refusals += self.is_held
         self._db.run(f"pragma busy_timeout = {BUSY_MILLISECONDS}")
-        used, has_garbage = self._db.run(_USED_PAGES)[0]
-        if not has_garbage:
-            self.overhead = min(used * PAGE_BYTES / max(self._size, 1), _MAX_OVERHEAD)
+        pages, free, self._has_garbage = self._db.run(_USED_PAGES)[0]
+        self.missing_bytes = max(pages * PAGE_BYTES - (self._path / SQLITE_FILE).stat().st_size, 0)
+        if not self._has_garbage:
+            self.overhead = min((pages - free) * PAGE_BYTES / max(self._size, 1), _MAX_OVERHEAD)
 
     def _clean(self) -> bool:
         """Do one step. Returns False if nothing can be done now."""
@@ -161,7 +188,8 @@ class Writer:
             if db.run("pragma freelist_count")[0][0] >= free:
                 raise db.damaged("its free pages can't be returned")
         else:
-            self._must_shrink = self._must_shrink and bool(garbage)  # Then it continues after a later save.
+            # A compaction continues when a view releases its garbage. Later garbage could prolong it for ever.
+            self._must_shrink = self._must_shrink and bool(garbage) and garbage[0][0] <= self._compacted_save
             return False
         self._checkpoint()
         return True

@@ -12,7 +12,7 @@ from ostraka.errors import Corruption
 from ostraka.storage.disk import Post
 from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
-from ostraka.storage.table.table import Compacted, Flushed, Prefetcher, Table
+from ostraka.storage.table.table import Compacted, Flushed, HeldSpace, Prefetcher, Table
 
 UNLIMITED: Final = 1 << 62  # A number of misses that no table reaches.
 _MEMORY_MARK: Final = b"\xc1 reference to: "  # Not random: simulated clients never write it.
@@ -103,6 +103,12 @@ class MemoryStore:
 
     def backlog(self) -> int:
         return 0
+
+    def held_space(self) -> HeldSpace:
+        return HeldSpace()
+
+    def free_held_space(self, is_full: bool) -> None:
+        pass
 
     def compact(self, done: Compacted) -> None:
         self._post(partial(done, None))

@@ -24,7 +24,7 @@ from ostraka.storage.table.families import Families
 from ostraka.storage.table.prefetch import RocksPrefetcher
 from ostraka.storage.table.rocks import Compactor, new_cache, require_known_format, tuned
 from ostraka.storage.table.rocks_library import rocksdict
-from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed, Table
+from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed, HeldSpace, Table
 
 FORMAT = 2
 """The format of a new store: one column family, and each row in full."""
@@ -288,6 +288,12 @@ class RocksStore(RocksReader):
 
     def backlog(self) -> int:
         return self._rewriting.unwritten_backlog()
+
+    def held_space(self) -> HeldSpace:
+        return HeldSpace()
+
+    def free_held_space(self, is_full: bool) -> None:
+        pass
 
     def compact(self, done: Compacted) -> None:
         written = self._written

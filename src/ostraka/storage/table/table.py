@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Instant
@@ -68,6 +68,15 @@ class Prefetcher(Protocol):
         """Load these rows in parallel, and the rows that they lead to. Then call `done` in the event loop."""
 
 
+class HeldSpace(NamedTuple):
+    """Disk space that a store can't free because of readers, and that may grow with each write."""
+
+    size: int = 0  # Bytes of its files that readers in other processes hold.
+    process: int = 0  # The id of one of these processes, if it is known.
+    refusals: int = 0  # The number of all attempts to free such bytes that a reader has prevented.
+    delays_compaction: bool = False  # True until the space of the last `compact` has returned. Views delay it, too.
+
+
 class Store(Backing, Protocol):
     """All tables of a process. A prefix may not begin with another prefix, with a zero byte, or with 0xff."""
 
@@ -120,6 +129,15 @@ class Store(Backing, Protocol):
 
     def backlog(self) -> int:
         """Bytes that the store has yet to write, or to write again, and for which the disk needs free space."""
+
+    def held_space(self) -> HeldSpace:
+        """Only SQLite has any. Readers of RocksDB keep at most the files that it had when they began."""
+
+    def free_held_space(self, is_full: bool) -> None:
+        """Begin to free what readers have released. Call this regularly, since a reader ends without notice.
+
+        `is_full`: also return the space inside the files that later writes could use.
+        """
 
     def compact(self, done: Compacted) -> None:
         """Rewrite the files without overwritten and deleted rows. Reads and writes continue meanwhile.

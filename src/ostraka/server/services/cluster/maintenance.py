@@ -28,7 +28,7 @@ from ostraka.database.commands import (
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import SECOND, NodeId
 from ostraka.server.process.version import (
     BUILD_NAME,
     CLUSTER_VERSION,
@@ -46,6 +46,7 @@ from ostraka.translation.refusals import STALL_REASON, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
 
+_READER_CHECK_INTERVAL: Final = SECOND // 10
 _SERVICE: Final = "/etcdserverpb.Maintenance"
 _NOT_LEADER: Final = (Status.FAILED_PRECONDITION, "etcdserver: not leader")
 _BAD_TRANSFEREE: Final = (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
@@ -231,6 +232,10 @@ class Maintenance:
                 self.member.host.fail(failure)
             status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
             return status, f"ostraka: {failure}"
+        while self.member.host.store.held_space().delays_compaction and not rpc.call.over:
+            if (reader := self.member.store_readers.foreign) is not None:
+                return Status.FAILED_PRECONDITION, f"ostraka: the node can't free space: {reader.what}: {reader.advice}"
+            yield Pause(_READER_CHECK_INTERVAL)  # Backups, snapshots and hashes end by themselves.
         done = [*rpc.call.metadata.get(DEFRAGMENTED, "").split(), f"{self.member.id:x}"]
         waiting = [process for process in self._processes() if f"{process:x}" not in done]
         if not waiting or rpc.call.over:

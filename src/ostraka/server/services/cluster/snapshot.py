@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.packing import pack_snapshot_part
@@ -19,6 +19,8 @@ from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
+from ostraka.server.backup.store_readers import RunningBackup
+from ostraka.server.monitoring.call_texts import shown_address
 from ostraka.server.rpc.calls import CANCELLED, MethodStats, Rpc, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
@@ -88,7 +90,7 @@ class Snapshots:
         """Stream a backup. That of a sharded keyspace has one revision of all its groups."""
         if self.member.start_backup is None:
             return _NOT_HERE
-        begin = yield from rpc.keyspace.backup(rpc, self.member.start_backup)
+        begin = yield from rpc.keyspace.backup(rpc, partial(self._start_reader, rpc, self.member.start_backup))
         if rpc.call.over:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
@@ -108,6 +110,22 @@ class Snapshots:
             begin = partial(_start_with_moment, rpc, begin)
         yield from _Stream(self, rpc.call, () if rpc.keyspace.name else left_out(self.member)).run(begin)
         return None
+
+    def _start_reader(
+        self,
+        rpc: Rpc,
+        start: StartBackup,
+        on_data: Callable[[bytes], None],
+        on_end: Callable[[str], None],
+        *arguments: Any,
+        **options: Any,
+    ) -> Source:
+        """Start a backup that reads this node's store, unlike a `KeyspaceBackup`."""
+        name = f"the backup for a client at {shown_address(rpc.flow.address)}"
+        if self.member.access.is_own_backup(rpc.call.head):
+            name = "the scheduled backup"
+        self.member.store_readers.backups[rpc.call] = RunningBackup(name, abort=on_end)
+        return start(on_data, on_end, *arguments, **options)
 
     def _stop(self) -> None:
         for stream in list(self.running):
@@ -186,6 +204,7 @@ class _Stream:
         if self not in self._snapshots.running:
             return
         self._snapshots.running.remove(self)
+        self._snapshots.member.store_readers.backups.pop(self._call, None)
         if self._source is not None:
             self._source.stop()
         if refusal is None:

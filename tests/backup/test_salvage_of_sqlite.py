@@ -14,7 +14,7 @@ from ostraka.storage.sqlite.file import HEAD_ID, Connection
 from ostraka.storage.table import rocks_library
 from tests.backup.damaged_members import DOUBTS, directories, recovered, wrong_keys
 from tests.seeds import IS_SOAK
-from tests.storage.sqlite_files import FILE, contents_of, damage
+from tests.storage.sqlite_files import FILE, contents_of, damage, reserve_bytes
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,10 @@ def test_a_bad_leaf_costs_at_most_a_few_keys(member, old, capsys):
 
 
 @pytest.mark.parametrize("pages", [[1], [3], [1, 2, 3]], ids=["header", "root of SQLite", "both and the pointer map"])
-def test_a_bad_page_without_records_costs_nothing(member, old, pages, capsys):
+@pytest.mark.parametrize("reserved", [0, 12], ids=["usual", "Apple"])
+def test_a_bad_page_without_records_costs_nothing(member, old, pages, reserved, capsys):
+    if reserved:
+        reserve_bytes(old / "table", reserved)
     with (old / "table" / FILE).open("r+b") as file:
         for page in pages:
             file.seek((page - 1) * 4096)

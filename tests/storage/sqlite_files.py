@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 from queue import SimpleQueue
 from random import Random
@@ -39,6 +41,25 @@ def change(store, rows: dict[bytes, bytes], rng: Random, count: int = 300, keys:
     flush(store)
     for key, value in batch.items():
         rows.pop(key, None) if value is None else rows.update({key: value})
+
+
+def run_script(path: Path, statements: str) -> None:
+    with closing(sqlite3.connect(path / FILE)) as db:
+        db.executescript(statements)
+
+
+def reserve_bytes(path: Path, reserved: int, page_bytes: int = 4096) -> None:
+    """Rewrite a stopped store as if its SQLite reserved bytes of each page. Only the header can ask for that here."""
+    with closing(sqlite3.connect(path / FILE)) as db:
+        content = "".join(db.iterdump())
+    (path / FILE).unlink()
+    run_script(path, f"pragma page_size = {page_bytes}; pragma auto_vacuum = incremental")
+    page = bytearray((path / FILE).read_bytes())
+    page[20] = reserved
+    page[105:107] = ((page_bytes - reserved) % 65536).to_bytes(2)  # The start of the empty schema's cells.
+    (path / FILE).write_bytes(page)
+    run_script(path, f"{content} pragma journal_mode = wal")
+    assert (path / FILE).read_bytes()[20] == reserved
 
 
 def contents_of(directory: Path) -> dict[Path, bytes | None]:

@@ -229,6 +229,11 @@ class Connection:
             raise self.damaged(f"it ends with flush {head.number} of {flushed}, so it or {WAL_FILE} has lost writes")
         return head
 
+    def require_whole(self) -> None:
+        """Let SQLite check all its pages."""
+        if (finding := self.run("pragma quick_check(1)")[0][0]) != b"ok":
+            raise self.damaged(" ".join(finding.decode(errors="replace").split()), SuspectedDamage)
+
     def node(self, ref: Ref, record: Any = None) -> Node:
         """Read a node, or decode its `record`."""
         node = decode_node(ref, record or self.record(ref.id))

@@ -21,7 +21,7 @@ import msgspec
 
 from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.storage.disk import Observe, Post, make_directories
-from ostraka.storage.sqlite import file, tree
+from ostraka.storage.sqlite import file, other_tools, tree
 from ostraka.storage.sqlite.file import HEAD_ID, Connection, Head, SuspectedDamage
 from ostraka.storage.sqlite.owner_locks import OwnerLocks
 from ostraka.storage.sqlite.reader import Epoch, SqliteReader
@@ -86,12 +86,13 @@ class SqliteStore(SqliteReader):
         if file.last_flush(path) is None:
             make_directories(path / file.FLUSH_MARKS)
             file.mark_flush(path, 0)
+        other_tools.adopt(path)
         with ExitStack() as on_failure:
             connection = Connection(path, "mode=ro")
             on_failure.callback(connection.close)
             head = connection.flushed_head()
-            if was_suspected and (finding := connection.run("pragma quick_check(1)")[0][0]) != b"ok":
-                raise connection.damaged(" ".join(finding.decode(errors="replace").split()), SuspectedDamage)
+            if was_suspected:
+                connection.require_whole()
             writer = Writer(path, self._save_bytes // 2, self._oldest_view, self._mark)
             on_failure.callback(writer.close)
             locks = OwnerLocks(path)

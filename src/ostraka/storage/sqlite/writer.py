@@ -13,7 +13,7 @@ import msgspec
 from ostraka.errors import Corruption, StorageError
 from ostraka.storage.pools import LastingPool
 from ostraka.storage.sqlite import file
-from ostraka.storage.sqlite.file import BUSY_MILLISECONDS, PAGE_BYTES, Connection, DiskFull, Head
+from ostraka.storage.sqlite.file import BUSY_MILLISECONDS, Connection, DiskFull, Head
 from ostraka.storage.sqlite.tree import Ref
 from ostraka.storage.table.damage import SQLITE_FILE
 from ostraka.storage.table.table import Flushed
@@ -53,6 +53,7 @@ class Writer:
         self._db: Final = Connection(path, "mode=rw")
         try:
             self._db.run_script("begin immediate; delete from garbage where 0; rollback")  # The header may forbid it.
+            self._page_bytes: Final[int] = self._db.run("pragma page_size")[0][0]  # A tool may have changed it.
         except StorageError:
             self._db.close()
             raise
@@ -169,9 +170,9 @@ class Writer:
         self.refusals += self.is_held
         self._db.run(f"pragma busy_timeout = {BUSY_MILLISECONDS}")
         pages, free, self._has_garbage = self._db.run(_USED_PAGES)[0]
-        self.missing_bytes = max(pages * PAGE_BYTES - (self._path / SQLITE_FILE).stat().st_size, 0)
+        self.missing_bytes = max(pages * self._page_bytes - (self._path / SQLITE_FILE).stat().st_size, 0)
         if not self._has_garbage:
-            self.overhead = min((pages - free) * PAGE_BYTES / max(self._size, 1), _MAX_OVERHEAD)
+            self.overhead = min((pages - free) * self._page_bytes / max(self._size, 1), _MAX_OVERHEAD)
 
     def _clean(self) -> bool:
         """Do one step. Returns False if nothing can be done now."""
@@ -183,7 +184,7 @@ class Writer:
         if garbage and garbage[0][0] <= self._oldest_view():
             self._collect(*garbage[0])
         elif free and self._must_shrink:
-            pages = min(self._step_bytes // PAGE_BYTES, _MAX_SEARCHED_PAGES // free) + 1
+            pages = min(self._step_bytes // self._page_bytes, _MAX_SEARCHED_PAGES // free) + 1
             db.run_script(f"pragma incremental_vacuum({pages})")
             if db.run("pragma freelist_count")[0][0] >= free:
                 raise db.damaged("its free pages can't be returned")
@@ -208,7 +209,7 @@ class Writer:
         while refs and length < self._step_bytes:
             ref = refs.pop()
             ids.append(ref.id)
-            length += max(ref.length, PAGE_BYTES)
+            length += max(ref.length, self._page_bytes)
             if ref.height:
                 refs += self._db.node(ref).values
         self._db.run("begin immediate")

@@ -129,7 +129,7 @@ def _check_member(link: PeerConnection, hello: Hello) -> str:
         return f"{hello.member:x} is not a member of this cluster"
     if link.is_caller and hello.member != link.peer:
         return f"member {link.peer:x} was called, and {hello.member:x} answered: compare the peer URLs"
-    if link.proof is not None and not link.proof.may_be_probe(hello) and (reason := link.proof.refusal()):
+    if link.proof is not None and not link.proof.may_be_probe() and (reason := link.proof.refusal()):
         return reason
     return _find_wrong_host_of(link, hello.member)
 

@@ -16,7 +16,7 @@ import msgspec
 
 from ostraka.model.ids import NodeId
 from ostraka.transport.peers.network import PeerKeys
-from ostraka.transport.peers.wire import VERSION, Hello, PeerHello
+from ostraka.transport.peers.wire import Hello, PeerHello
 
 NONCE_BYTES: Final = 16
 
@@ -48,9 +48,9 @@ class KeyProof:
     def is_proven(self) -> bool:
         return self._keys.has_signed(self._peer, self._statement, self._signature) is True
 
-    def may_be_probe(self, hello: Hello) -> bool:
+    def may_be_probe(self) -> bool:
         """True for the first hello of `TcpNetwork.peer_answers`, which has no signature, and leads to no link."""
-        return not self._own_nonce and not self._signature and hello.newest >= VERSION
+        return not self._own_nonce and not self._signature
 
     def refusal(self) -> str:
         """The reason to refuse the peer, or "". Ask again after each change of the members or the command version.

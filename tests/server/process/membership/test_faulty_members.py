@@ -42,6 +42,9 @@ class Keys:
     def has_signed(self, peer, statement, signature):
         return signature == sign_as(peer, statement)
 
+    def are_required(self):
+        return True
+
 
 def test_a_signed_hello_serves_only_its_own_connection_and_direction():
     def side(node, called=0):
@@ -56,6 +59,7 @@ def test_a_signed_hello_serves_only_its_own_connection_and_direction():
 
     caller, callee, later, oracle = side(1, called=2), side(2), side(2), side(1)
     first = caller.sign(hello(1))
+    assert "needs a proof" in side(2).refusal(), "no signature"
     assert proves(callee, first) and not proves(side(3), first)
     assert proves(caller, callee.sign(hello(2))) and proves(callee, confirmation := caller.sign(hello(1)))
     later.note(first)
@@ -73,7 +77,7 @@ async def test_a_member_cannot_pose_as_another_or_stop_it_with_an_invalid_addres
         await others[0].kill()
         await until(lambda: others[0].id not in victim.server.host.connected)
         network, identity = faulty.server.host.network, others[0].server.host.identity
-        for keys, newest, reason in (network.keys, 2, "has not signed"), (None, 1, "newer version"), (None, 2, ""):
+        for keys, newest, reason in (network.keys, 2, "has not signed"), (None, 1, "no common version"), (None, 2, ""):
             network.hello = msgspec.structs.replace(
                 network.hello, member=identity.member, disk=identity.disk, newest=newest
             )

@@ -282,9 +282,9 @@ pickle.dump(seen, sys.stdout.buffer)
 
 
 @pytest.mark.slow
-@pytest.mark.real("processes of the last release")
+@pytest.mark.real("a process of an earlier release")
 @needs_history
-def test_beside_the_last_release_replies_and_rows_are_the_same(tmp_path):
+def test_calls_in_an_old_log_give_the_same_replies_and_rows_as_in_its_release(tmp_path):
     def run(source):
         environment = {**os.environ, "PYTHONPATH": f"{source}{os.pathsep}{ROOT}"}
         return pickle.loads(subprocess.check_output([sys.executable, "-c", PROGRAM], env=environment, cwd=tmp_path))

@@ -63,7 +63,7 @@ def test_functions_and_methods_join_the_transaction_that_they_are_given(client, 
             return [cls().pay(t, amount) for _ in range(2)]
 
         @client.transactional
-        def read(t, self):  # The order of earlier releases.
+        def read(t, self):  # The transaction may also come first.
             return balance(t)
 
     Bank().pay(19)

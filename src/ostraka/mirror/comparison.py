@@ -39,7 +39,7 @@ class Comparison:
         copier.report("comparing all keys, while the source accepts writes")
         copier.changed_keys = set()
         copier.report(f"{await self._compare_all():,} keys are equal")
-        await copier.copy_leases(reads_all=True)
+        await copier.leases.copy(reads_all=True)
 
     async def of_recent(self) -> None:
         """Compare the keys that have changed since, until few are left for the pause."""
@@ -61,7 +61,7 @@ class Comparison:
         leases = await source.lease_ids()
         while (ours := await target.lease_ids()) != leases:
             await self._require_no_keys(ours - leases)
-            await self._copier.copy_leases()
+            await self._copier.leases.copy()
         if not await self._require_no_other_alarm() or await source.read_revision() != revision:
             raise NotExecuted("the alarm that stops the source's writes was cleared meanwhile: repeat it")
         return revision

@@ -39,6 +39,7 @@ from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupport
 from ostraka.mirror import snapshots
 from ostraka.mirror.clusters import FIRST_KEY, Source, Target
 from ostraka.mirror.deletions import send_changes
+from ostraka.mirror.leases import LeaseCopier
 from ostraka.mirror.settings import SettingsCopier
 from ostraka.transport import clocks
 
@@ -71,6 +72,7 @@ class Copier:
         self.target: Final = target
         self.report: Final = report
         self.settings: Final = SettingsCopier(source, target, report)
+        self.leases: Final = LeaseCopier(source, target)
         self.epoch = 0  # The last epoch that this copier has claimed.
         self.changed_keys: set[bytes] | None = None  # Collects the keys of copied changes, unless it is None.
         self.copied_keyspaces: set[int] = set()  # The source's ids of the sharded keyspaces that have a copier.
@@ -81,7 +83,6 @@ class Copier:
         self._is_appending = False  # True while the copier does not wait for the watch.
         self._not_copied: list[str] = []  # As last reported to the operator.
         self._has_copied: Final = asyncio.Event()
-        self._copying_leases: Final = asyncio.Lock()  # So that an older TTL never replaces a newer one.
         self._copying_users: Final = asyncio.Lock()
         self._samples: Final[deque[tuple[int, int]]] = deque(maxlen=MAX_LAG_SAMPLES)  # The source's revision, and when.
 
@@ -324,7 +325,7 @@ class Copier:
             if self.parent is not None:
                 self.parent.copied_keyspaces.add(source.status.keyspace_id)
             polls = (
-                self.copy_leases,
+                self.leases.copy,
                 self.copy_users,
                 self.settings.copy_changes,
                 self._copy_compaction,
@@ -389,9 +390,8 @@ class Copier:
 
     async def _append(self, pairs: Iterable[KeyValue]) -> None:
         for batch in snapshots.batches(pairs, self.target):
-            # Known leases are read, too: a client may have granted the same id again, with another TTL.
-            await self._copy_ttls({pair.lease for pair in batch if pair.lease})
-            await send_changes(self.target, Append(batch))
+            async with self.leases.copied_for(batch):
+                await send_changes(self.target, Append(batch))
             if self.changed_keys is not None:
                 self.changed_keys.update(pair.key for pair in batch)
             self._advance(batch[-1].mod_revision)
@@ -422,18 +422,6 @@ class Copier:
             await clocks.sleep(STALL_TIMEOUT)
             if self._copied == copied < revision and not self._is_appending:
                 raise NotExecuted(f"the source's watch has not sent the revision {copied + 1}")
-
-    async def copy_leases(self, reads_all: bool = False) -> None:
-        """Copy new leases, and remove ended ones. `reads_all`: also read the TTLs of known leases."""
-        ours = await self.target.lease_ids()  # First, or a lease that is copied meanwhile would seem to have ended.
-        theirs = await self.source.lease_ids()
-        await snapshots.send_leases(self.target, [], sorted(ours - theirs))
-        await self._copy_ttls(theirs if reads_all else theirs - ours)
-
-    async def _copy_ttls(self, leases: set[int]) -> None:
-        if leases:
-            async with self._copying_leases:
-                await snapshots.send_leases(self.target, await self.source.ttls(leases), [])
 
     async def copy_users(self, needs_whole_roles: bool = False) -> None:
         """Copy users and roles if they have changed. Only a snapshot has the hashes of passwords."""

@@ -75,7 +75,7 @@ decode: Final[Callable[[bytes], Lease]] = msgspec.msgpack.Decoder(Lease).decode
 
 
 def encode(stored: Lease) -> bytes:
-    """The row of a lease. An ordinary one has only two fields, since older members must have the same rows."""
+    """The row of a lease. An ordinary one has only two fields, so that an old log gives its original rows."""
     return _encode_fields(stored if stored.key_ttl else (stored.ttl, stored.deadline))
 
 

@@ -13,8 +13,8 @@ VERSION_16: Final = 16  # Release 0.7.0.
 VERSION_17: Final = 17  # Release 0.12.0.
 VERSION_18: Final = 18  # Release 0.13.0.
 COMMAND_VERSION: Final = VERSION_18
-"""The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
-so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
+"""The version of the replicated formats: commands, replies and rows. The log records it, and each entry is applied by
+the rules of its version. It rises once all members know the next one. (docs/decisions/0012-versions-side-by-side.md)
 """
 
 RELEASED_VERSIONS: Final = (

@@ -777,7 +777,7 @@ declare(
 declare(
     c.AnnounceMethods,
     reply=c.Done,
-    feature=None,  # Only an unfinished upgrade needs it. Its handler replies as older members do.
+    feature=None,  # Only an unfinished upgrade needs it. Its handler gives the reply that old logs have.
     handler=objects.announce_methods,
     rules=rules.MAINTENANCE,
     pbft=byzantine.from_anybody,  # Its handler checks the submitter, for the same reason.

@@ -81,6 +81,16 @@ def long_reads(log):
     log.do(c.Txn((), (*counts, c.Put(b"counted"))))
 
 
+@script(since=Feature.LEASE_CLOCK.version)
+def lease_clock(log):
+    """A lease counts an hour of downtime by the wall clock, and another one by the boot clock."""
+    log.upgrade()
+    log.do(c.LeaseGrant(1, 10_000))
+    log.do(c.MarkClock(log.index * SECOND, 1000 * SECOND))
+    log.do(c.MarkClock(log.index * SECOND, 4600 * SECOND, True), c.LeaseTimeToLive(1))
+    log.do(c.MarkBootClock(log.index * SECOND, 8200 * SECOND, True, b"boot", 7200 * SECOND), c.LeaseTimeToLive(1))
+
+
 # ---- The cluster -----------------------------------------------------------------------------------------------------
 
 

@@ -79,7 +79,10 @@ def test_the_value_of_a_flag_may_contain_equals_signs():
     assert config.initial_cluster == {"n1": ("http://localhost:2380",), "n2": ("http://localhost:3380",)}
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("10m0s", 600), ("1h5m", 3900), ("1.5s", 1.5), ("100ms", 0.1)])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("10m0s", 600), ("1h5m", 3900), ("1.5s", 1.5), ("100ms", 0.1), (".5s", 0.5), ("500000µs", 0.5)],
+)
 def test_durations_have_gos_notation(text, seconds):
     config, warnings = configure([f"--experimental-watch-progress-notify-interval={text}"], {})
     assert config.watch_progress_interval == int(seconds * SECOND) and not warnings

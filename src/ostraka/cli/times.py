@@ -25,7 +25,7 @@ _DATE_AND_TIME: Final = re.compile(
     r" *(?P<zone>Z|UTC|[+-]\d\d(?::?\d\d)?)?)?",
     re.ASCII,
 )
-_AMOUNT: Final = r"(\d+(?:\.\d*)?) ?([a-z]+) ?"
+_AMOUNT: Final = r"(\d+(?:\.\d*)?|\.\d+) ?([a-zµμ]+) ?"
 _UNITS: Final = {  # The seconds of each unit.
     "s sec secs second seconds": 1,
     "m min mins minute minutes": 60,

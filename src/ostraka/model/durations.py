@@ -11,22 +11,27 @@ MAX_LENGTH: Final = 60  # Maximum length of the text, in characters.
 _UNITS: Final = {
     "ns": 1,
     "us": 1_000,
+    "µs": 1_000,  # The micro sign, with which Go prints durations.
+    "μs": 1_000,  # The Greek letter.
     "ms": MILLISECOND,
     "s": SECOND,
     "m": 60 * SECOND,
     "h": 3600 * SECOND,
     "d": 86_400 * SECOND,
 }
+_PART: Final = rf"(?=\.?[0-9])([0-9]*)(?:\.([0-9]*))?({'|'.join(_UNITS)})"  # Whole number, fraction and unit.
 
 
 def parse_duration(text: str) -> Duration:
-    """Parse a duration. Raises ValueError with the expected form."""
-    if text == "0":
-        return 0
-    parts = re.findall(r"(\d+\.?\d*)(ns|us|ms|s|m|h|d)", text, re.ASCII)
-    if not parts or "".join(map("".join, parts)) != text or len(text) > MAX_LENGTH:
+    """Parse a duration. Unlike Go, it refuses negative ones. Raises ValueError with the expected form."""
+    if len(text) > MAX_LENGTH or not re.fullmatch(f"[-+]?(?:0|(?:{_PART})+)", text):
         raise ValueError("give a number with its unit, such as 10m or 500ms")
-    return sum(int(float(count) * _UNITS[unit]) for count, unit in parts)
+    duration = 0
+    for whole, fraction, unit in re.findall(_PART, text):
+        duration += int(whole + fraction) * _UNITS[unit] // 10 ** len(fraction)
+    if duration and text.startswith("-"):
+        raise ValueError("it can't be negative: give a number with its unit, such as 10m or 500ms")
+    return duration
 
 
 def upper_bound(duration: Duration) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import http.client
 import queue
 import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from typing import Any, Final
 
 import msgspec
@@ -22,6 +22,7 @@ from ostraka.harness.cluster import HOST, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.slow_disk import delay_file
 from ostraka.system import files
+from ostraka.system.http_server import LoopbackHttpServer
 
 TIMEOUT: Final = 5.0  # Seconds in which a member must answer or send an event, and the demo must carry out a fault.
 MAX_BODY: Final = 1 << 21  # Bytes of a call.
@@ -149,9 +150,9 @@ class DemoDashboard:
     """The server of the page. It runs in threads until the context ends."""
 
     def __init__(self, faults: Faults) -> None:
-        self._server: Final = _Server((HOST, 0), _Handler)
+        self._server: Final = _Server(_Handler)
         self._server.faults = faults
-        self._server.own = f"{HOST}:{self._server.server_port}"
+        self._server.own = f"{self._server.server_name}:{self._server.server_port}"
         self.url: Final = f"http://{self._server.own}/ui/"
 
     def __enter__(self) -> DemoDashboard:
@@ -163,8 +164,7 @@ class DemoDashboard:
         self._server.server_close()
 
 
-class _Server(ThreadingHTTPServer):
-    daemon_threads = True
+class _Server(LoopbackHttpServer):
     block_on_close = False  # An open page would keep its thread for as long as it gets events.
     faults: Faults
     own: str  # Host and port.

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from contextlib import suppress
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from threading import Lock
 from typing import Final
 from urllib.parse import parse_qsl, urlsplit
@@ -25,6 +25,7 @@ from ostraka.simulation.tools.scenario import Scenario
 from ostraka.simulation.tools.sweep import Result
 from ostraka.simulation.tools.trace import Event
 from ostraka.simulation.tools.trace_formats import html
+from ostraka.system.http_server import LoopbackHttpServer
 
 MAX_PAGES: Final = 6
 """Number of the latest pages that are kept in memory."""
@@ -41,13 +42,11 @@ HEADERS: Final = {
 }
 
 
-class LocalServer(ThreadingHTTPServer):
+class LocalServer(LoopbackHttpServer):
     """Serves pages on a free port, only to a browser on this machine. The labs use it, too."""
 
-    allow_reuse_address = False  # A free port needs no reuse, and on Windows another program could then share it.
-
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__(_Handler)
 
     @property
     def url(self) -> str:

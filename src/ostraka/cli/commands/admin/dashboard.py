@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +38,7 @@ from ostraka.client.access import arguments_of
 from ostraka.client.diagnosis import Access, ask_nodes
 from ostraka.client.waiting import ask_waiting
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
+from ostraka.system.http_server import LoopbackHttpServer
 from ostraka.transport.urls import endpoint
 
 PLACEHOLDER: Final = "certificate"  # The page sends this in place of a token: see `gateway.js`.
@@ -179,7 +180,7 @@ class Upstream:
         return connection
 
 
-class Proxy(ThreadingHTTPServer):
+class Proxy(LoopbackHttpServer):
     """Passes the browser's requests to the cluster."""
 
     def __init__(self, port: int, upstream: Upstream) -> None:
@@ -187,7 +188,7 @@ class Proxy(ThreadingHTTPServer):
         self.upstream: Final = upstream
         self.secret: Final = secrets.token_urlsafe(24)
         query = f"?{PLACEHOLDER}" if upstream.is_administrator() else ""
-        super().__init__(("127.0.0.1", port), _Request)
+        super().__init__(_Request, port)
         self.url: Final = f"http://127.0.0.1:{self.server_port}/{self.secret}/ui/{query}"
 
 

@@ -33,6 +33,7 @@ from ostraka.testing import plugin
 from tests import preloaded
 from tests.global_state import keep_global_state
 from tests.seeds import IS_SOAK
+from tests.strict_renames import make_renames_strict
 from tests.virtual_by_default import (  # noqa: F401 - pytest finds these fixtures and hooks here.
     pytest_pyfunc_call,
     pytest_runtest_call,
@@ -62,6 +63,7 @@ gc.set_threshold(20_000, 5, 5)  # As in `ostraka simulate`. The default costs a 
 
 preloaded.pytest_configure()
 refuse_unmarked_servers()
+make_renames_strict()
 
 CONSENSUS = os.environ.get("OSTRAKA_TEST_CONSENSUS", "raft")
 assert Cluster.__init__.__kwdefaults__ is not None

@@ -136,6 +136,7 @@ def run_template(control: socket.socket, modules) -> None:
     """Fork this process for each request, until the connection is closed. A fork returns when its program ends."""
     has_succeeded = threading.Event()
     atexit.register(end_quickly, has_succeeded)  # The first handler runs last.
+    runpy.run_path(os.path.join(os.path.dirname(__file__), "strict_renames.py"))["make_renames_strict"]()
     gc.disable()
     for module in modules:
         import_module(module)

@@ -275,6 +275,11 @@ class BboltFile:
         if self.size > length:
             raise Corruption(f"{path} is incomplete: it has {length} of {self.size} bytes; copy or save it again")
 
+    def close(self) -> None:
+        """Release the file now, and not only with the last reference."""
+        if isinstance(self.data, mmap.mmap):
+            self.data.close()
+
     def buckets(self) -> Iterator[tuple[bytes, Iterator[Row]]]:
         """The buckets in the order of their names, and the rows of each in the order of their keys."""
         for name, flags, value in self._tree(self._root):

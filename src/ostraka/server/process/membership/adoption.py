@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,7 @@ from ostraka.system.files import replace, sync_directory
 _OF_ETCD: Final = "member"
 _CONVERTING: Final = "member.converting"
 _CONVERTED: Final = "member.converted"
+_DATABASE: Final = "snap/db"
 
 log = logging.getLogger("ostraka.server")
 
@@ -56,8 +58,8 @@ def _convert(config: ServerConfig, folder: Path) -> None:
     from ostraka.backup.restoring.etcd_directory import SAVE_ADVICE, restored_member
     from ostraka.server.backup.restore import convert_etcd_member
 
-    file = BboltFile(folder / "snap" / "db")
-    restored = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])
+    with closing(BboltFile(folder / _DATABASE)) as file:  # Windows renames no folder with an open file.
+        restored = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])
     if restored is None:
         raise WrongIdentity(
             f"{config.data_dir} holds the data of an etcd. Ostraka starts with such data only directly after a "
@@ -68,4 +70,5 @@ def _convert(config: ServerConfig, folder: Path) -> None:
         raise ConfigurationError("--consensus pbft: a restore by etcdutl has no keys: use `ostraka snapshot restore`")
     replace(folder, config.data_dir / _CONVERTING)
     sync_directory(config.data_dir)
-    convert_etcd_member(config, file, restored)
+    with closing(BboltFile(config.data_dir / _CONVERTING / _DATABASE)) as file:
+        convert_etcd_member(config, file, restored)

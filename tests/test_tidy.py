@@ -19,6 +19,13 @@ IMPORTS_TESTS = re.compile(r"^\s*(from|import) [\w. ,]*\btest_\w+")
 TESTS_PLATFORM = re.compile(
     r"\bsys\.platform\b|\bos\.name\b|^\s*(import platform\b|from platform |from sys .*platform)"
 )
+BYPASSES_SYSTEM = {  # Calls that work on Linux, and what to use for them outside of `ostraka.system`.
+    re.compile(r"\bos\.f(data)?sync\b|import .*\bf(data)?sync\b"): "sync_file or sync_data, for macOS",
+    re.compile(r"\bos\.(rename|replace)\b|\bshutil\.move\b"): "system.files.replace, for Windows",
+    re.compile(r"\bNamedTemporaryFile\b"): "scratch_directory, since Windows can't open that file again",
+    re.compile(r"\b(Threading)?HTTPServer\b|\bwsgiref\b"): "LoopbackHttpServer, which looks up no name",
+    re.compile(r"\b(getfqdn|gethostbyaddr|getnameinfo)\b"): "the address, since a reverse lookup can take 35 s",
+}
 HANGING_COMMENT = re.compile(r"^\s*[])}][^#]*  # (?!type:|noqa|pragma|fmt:)")
 ONLY_POSIX = 'assert sys.platform != "win32"'  # It hides the rest of a module from mypy, which Windows never imports.
 
@@ -76,6 +83,9 @@ def flaws_of(path: Path) -> list[str]:
             wrong.append(f"line {number}: use the default timeout, or give a reason: see tests/timeouts.py")
         if is_portable and TESTS_PLATFORM.search(line) and not line.startswith(ONLY_POSIX):
             wrong.append(f"line {number}: only ostraka.system tests the platform")
+        for call, replacement in BYPASSES_SYSTEM.items() if is_portable else ():
+            if found := call.search(line):
+                wrong.append(f"line {number}: in place of {found[0]}, use {replacement}")
         if HANGING_COMMENT.search(line):
             wrong.append(f"line {number}: the comment stands behind a closing bracket: put it above its statement")
         if IMPORTS_TESTS.search(line):
@@ -102,6 +112,8 @@ def test_violations_are_found() -> None:
     assert UNEXPLAINED.search("# TO" + "DO: later") and not UNEXPLAINED.search("# TO" + "DO(needs wire version 2): x")
     assert IMPORTS_TESTS.search("from .test_log import entry") and IMPORTS_TESTS.search("from . import test_log")
     assert TESTS_PLATFORM.search('if os.name == "nt":') and not TESTS_PLATFORM.search("from .platform import Platform")
+    bypasses = "os.fsync(1)", "os.replace(a, b)", "NamedTemporaryFile()", "class A(HTTPServer):", "socket.getfqdn()"
+    assert all(call.search(line) for call, line in zip(BYPASSES_SYSTEM, bypasses, strict=True))
     assert HANGING_COMMENT.search("    ):  # A reason.") and not HANGING_COMMENT.search("    f(x)  # A reason.")
     tree = ast.parse("import a\ndef f(b): return [c for a, b, c in b]\ndef g(): return [b for b in a]")
     assert [variable.id for variable in hiding_variables(tree, list(ast.walk(tree)))] == ["a", "b"]

@@ -9,7 +9,7 @@ import re
 from pathlib import Path
 from typing import BinaryIO, Final, Self
 
-from ostraka.system.files import OPENER, delete, open_file, replace, sync_directory
+from ostraka.system.files import OPENER, delete, open_file, replace, sync_directory, sync_file
 from ostraka.system.locks import lock
 
 MAX_UNSYNCED_BYTES: Final = 2 << 20  # See `WholeFile.sync_evenly`.
@@ -56,7 +56,7 @@ class WholeFile:
         One large sync would delay the log of a member on this disk. Raises OSError.
         """
         if self.file.tell() >= self._synced + MAX_UNSYNCED_BYTES:
-            os.fsync(self.file.fileno())
+            sync_file(self.file.fileno())
             self._synced = self.file.tell()
 
     def finish(self, replaces: bool = True) -> int:
@@ -65,7 +65,7 @@ class WholeFile:
         `replaces`: an existing file is replaced. Otherwise it causes FileExistsError.
         """
         self.file.flush()
-        os.fsync(self.file.fileno())
+        sync_file(self.file.fileno())
         size = self.file.tell()
         if replaces or not self._link():
             replace(self.temporary, self._path)

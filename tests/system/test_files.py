@@ -5,6 +5,7 @@ import os
 import sys
 import tempfile
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,8 +15,10 @@ from ostraka.storage.table.damage import require_no_fault_of_the_process
 from ostraka.system import files, resources, windows_files
 from ostraka.system.error_texts import mentions
 from ostraka.system.mappings import discard_pages, sparse_mapping
+from tests.strict_renames import RenamedWhileOpen
 
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="only Windows has this rule")
+on_posix = pytest.mark.skipif(sys.platform == "win32", reason="imitates macOS")
 
 
 @pytest.fixture
@@ -118,6 +121,86 @@ def test_a_failed_sync_is_not_repeated(monkeypatch):
     with pytest.raises(PermissionError):
         files.sync_data(1)
     assert len(calls) == 1
+
+
+def save_on_macos(path, monkeypatch, full_sync_error):
+    """Write a file as a backup does. Returns the calls that sync, and the error number, if any."""
+    calls = []
+
+    def full_sync(descriptor, command):
+        calls.append(command)
+        if full_sync_error:
+            raise OSError(full_sync_error, os.strerror(full_sync_error))
+
+    monkeypatch.setattr(files, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(files, "fcntl", SimpleNamespace(fcntl=full_sync, F_FULLFSYNC="full"))
+    monkeypatch.setattr(os, "fsync", lambda descriptor: calls.append("fsync"))
+    try:
+        with WholeFile(path) as whole:
+            files.sync_data(whole.file.fileno())
+            whole.finish()
+    except OSError as error:
+        return calls, error.errno
+    return calls, None
+
+
+@on_posix
+def test_macos_flushes_the_drive_for_data_files_and_directories(folder, monkeypatch):
+    assert save_on_macos(folder / "a", monkeypatch, None) == (["full"] * 3, None)
+
+
+@on_posix
+@pytest.mark.parametrize("code", [errno.ENOTSUP, errno.ENOTTY, errno.EINVAL])
+def test_a_volume_of_macos_without_full_syncs_gets_plain_ones(folder, monkeypatch, code):
+    assert save_on_macos(folder / "a", monkeypatch, code) == (["full", "fsync"] * 3, None)
+    assert (folder / "a").exists()
+
+
+@on_posix
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
+def test_no_plain_sync_follows_a_full_one_that_has_failed(folder, monkeypatch, code):
+    assert save_on_macos(folder / "a", monkeypatch, code) == (["full"], code)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the check reads /proc")
+def test_the_tests_refuse_to_rename_a_directory_with_an_open_file(folder):
+    (folder / "a" / "inner").mkdir(parents=True)
+    parent = files.OpenDirectory(folder)
+    with (folder / "a" / "inner" / "file").open("w"), (folder / "a.beside").open("w"):
+        with pytest.raises(RenamedWhileOpen, match="inner/file"):
+            files.replace(folder / "a", folder / "b")
+        with pytest.raises(RenamedWhileOpen, match="inner/file"):
+            files.replace("a", "b", parent.descriptor)
+    with (folder / "a.beside").open("w"):
+        files.replace("a", "b", parent.descriptor)
+    parent.close()
+
+
+@on_windows
+def test_a_rename_asks_for_write_through(folder, monkeypatch):
+    flags, move = [], windows_files._kernel.MoveFileExW
+    monkeypatch.setattr(windows_files._kernel, "MoveFileExW", lambda *given: flags.append(given[2]) or move(*given))
+    (folder / "a").touch()
+    files.replace(folder / "a", folder / "b")
+    assert [flag & 8 for flag in flags] == [8]  # MOVEFILE_WRITE_THROUGH
+    with pytest.raises(FileNotFoundError) as raised:
+        files.replace(folder / "a", folder / "b")
+    assert (raised.value.filename, raised.value.filename2) == (str(folder / "a"), str(folder / "b"))
+
+
+@on_windows
+def test_the_sync_of_a_held_directory_waits_and_is_never_skipped(folder, monkeypatch):
+    import _winapi
+
+    # Others may only read it, as while a backup program copies it.
+    handle = windows_files._kernel.CreateFileW(str(folder), 1, 1, None, _winapi.OPEN_EXISTING, 0x02000000, None)
+    with monkeypatch.context() as patch, pytest.raises(PermissionError, match="my app"):
+        patch.setattr(windows_files, "HELD_TIMEOUT", 0.05)
+        files.sync_directory(folder)
+    holder = threading.Timer(0.1, _winapi.CloseHandle, [handle])
+    holder.start()
+    files.sync_directory(folder)
+    holder.join()
 
 
 @on_windows

@@ -3,7 +3,8 @@
 Windows renames or deletes an open file only if each opener has allowed that, as `open_file` does. Other programs, such
 as virus scanners, don't allow it. So these operations wait for them. A sync is never repeated.
 
-Follows:  SQLite and Go's `robustio` for the waiting; RocksDB for the sharing; etcd for the sync of a directory.
+Follows:  SQLite and Go's `robustio` for the waiting; RocksDB for the sharing; etcd for the sync of a directory;
+          Go for volumes without `F_FULLFSYNC`.
 Evidence: tests/system/test_files.py.
 """
 
@@ -99,10 +100,7 @@ if sys.platform != "win32":
             return name
 
         def sync(self) -> None:
-            if sys.platform == "darwin":
-                fcntl.fcntl(self.descriptor, fcntl.F_FULLFSYNC)
-            else:
-                os.fsync(self.descriptor)  # fdatasync may skip new directory entries.
+            sync_file(self.descriptor)  # fdatasync may skip new directory entries.
 
         def close(self) -> None:
             os.close(self.descriptor)
@@ -132,7 +130,7 @@ else:
     def replace(old: AnyPath, new: AnyPath, dir_fd: int | None = None) -> None:
         if os.path.isdir(old) and os.path.isdir(new):
             os.rmdir(new)
-        windows_files.retry_while_held(lambda: os.replace(old, new))
+        windows_files.retry_while_held(lambda: windows_files.replace_durably(os.fspath(old), os.fspath(new)))
 
     def delete(path: AnyPath, dir_fd: int | None = None) -> None:
         with suppress(FileNotFoundError):
@@ -171,14 +169,25 @@ else:
             pass
 
 
-def sync_data(descriptor: int) -> None:
-    """Make the content of a file durable."""
+def sync_file(descriptor: int) -> None:
+    """Make a file durable, with its metadata."""
     if sys.platform == "darwin":
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # On macOS, fsync doesn't flush the drive's cache.
-    elif hasattr(os, "fdatasync"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)  # On macOS, fsync doesn't flush the drive's cache.
+            return
+        except OSError as error:
+            # Some volumes lack it, such as SMB. After any other error, fsync could report a success for lost data.
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
+    os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Make the content of a file durable. That is faster than `sync_file` if the size has not changed."""
+    if sys.platform != "darwin" and hasattr(os, "fdatasync"):
         os.fdatasync(descriptor)
     else:
-        os.fsync(descriptor)
+        sync_file(descriptor)
 
 
 def sync_directory(path: Path) -> None:

@@ -11,9 +11,10 @@ if sys.platform == "win32":
     import msvcrt
     import os
     import time
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Container, Iterator
     from contextlib import contextmanager, nullcontext
     from ctypes import wintypes
+    from functools import partial
     from pathlib import Path
     from typing import Final, TypeVar
 
@@ -29,6 +30,7 @@ if sys.platform == "win32":
     _SHARING_VIOLATION: Final = 32
     _LOCK_VIOLATION: Final = 33
     _NOT_LOCKED: Final = 158
+    _HELD: Final = _ACCESS_DENIED, _SHARING_VIOLATION
     _UNSUPPORTED: Final = 1, 6, 50, 87  # Invalid function, invalid handle, not supported, invalid parameter.
 
     _ACCESS: Final = {
@@ -45,6 +47,8 @@ if sys.platform == "win32":
     }
     _SHARE_ALL: Final = 7  # Others may read, write, rename and delete.
     _BACKUP_SEMANTICS: Final = 0x02000000  # It is needed to open a directory.
+    _REPLACE_EXISTING: Final = 1
+    _WRITE_THROUGH: Final = 8
     _FAIL_IMMEDIATELY: Final = 1
     _EXCLUSIVE: Final = 2
 
@@ -57,14 +61,14 @@ if sys.platform == "win32":
     class _MemoryStatus(ctypes.Structure):
         _fields_ = (("length", wintypes.DWORD), ("load", wintypes.DWORD), ("sizes", ctypes.c_uint64 * 7))
 
-    def retry_while_held(operation: Callable[[], T]) -> T:
+    def retry_while_held(operation: Callable[[], T], errors: Container[int] = _HELD) -> T:
         """Repeat an operation that has no effect if it fails, while another program seems to hold its file."""
         deadline = time.monotonic() + HELD_TIMEOUT
         while True:
             try:
                 return operation()
             except PermissionError as error:
-                if error.winerror not in (_ACCESS_DENIED, _SHARING_VIOLATION) or time.monotonic() > deadline:
+                if error.winerror not in errors or time.monotonic() > deadline:
                     raise
             time.sleep(HELD_INTERVAL)
 
@@ -89,16 +93,23 @@ if sys.platform == "win32":
         check(handle != -1, path)
         return handle
 
+    def replace_durably(old: str, new: str) -> None:
+        """`os.replace` with write-through, since not every directory can be flushed afterwards."""
+        if not _kernel.MoveFileExW(old, new, _REPLACE_EXISTING | _WRITE_THROUGH):
+            code = ctypes.get_last_error()
+            raise OSError(0, ctypes.FormatError(code).rstrip("."), old, code, new)
+
     def flush_directory(path: str) -> None:
         """Sync a directory, unless this user may not change it, or its file system can't."""
+        open_directory = partial(_create_file, path, _winapi.GENERIC_WRITE, None, _DISPOSITIONS[0], _BACKUP_SEMANTICS)
         try:
-            handle = _create_file(path, _winapi.GENERIC_WRITE, None, _DISPOSITIONS[0], _BACKUP_SEMANTICS)
+            handle = retry_while_held(open_directory, [_SHARING_VIOLATION])
             try:
                 check(_kernel.FlushFileBuffers(wintypes.HANDLE(handle)), path)
             finally:
                 _winapi.CloseHandle(handle)
         except OSError as error:
-            if error.winerror not in (_ACCESS_DENIED, _SHARING_VIOLATION, *_UNSUPPORTED):
+            if error.winerror not in (_ACCESS_DENIED, *_UNSUPPORTED):
                 raise
 
     def _locked_byte() -> object:

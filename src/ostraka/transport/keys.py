@@ -28,7 +28,7 @@ from nacl.exceptions import BadSignatureError
 from ostraka.errors import ConfigurationError
 from ostraka.model.effects import Claim
 from ostraka.model.requests import KEY_BYTES
-from ostraka.system.files import open_file, replace
+from ostraka.system.files import open_file, replace, sync_file
 from ostraka.system.locks import locked_directory
 from ostraka.system.users import is_exposed, protect_directory
 from ostraka.text import decode_text, read_text
@@ -158,7 +158,7 @@ def _write(path: Path, data: bytes, mode: int) -> None:
     file = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
         os.write(file, data)
-        os.fsync(file)
+        sync_file(file)
     finally:
         os.close(file)
 

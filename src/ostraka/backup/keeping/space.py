@@ -24,6 +24,7 @@ from ostraka.backup.complete.manifest import Manifest
 from ostraka.backup.complete.schedule import MemberSpace
 from ostraka.backup.keeping.held_files import check_pause, freed_by, unused_space
 from ostraka.backup.keeping.retention import Retention
+from ostraka.system.files import sync_file
 
 MIN_FREE_BYTES = 1 << 20  # The space for manifests and markers, on a disk without a member's data.
 SMALL_SAVE_SHARE: Final = 0.01  # The part of the free space that a save may take although the member is short of it.
@@ -56,7 +57,7 @@ def takes_members_space(directory: Path, space: MemberSpace) -> bool:
     with suppress(OSError), tempfile.TemporaryFile(dir=directory) as probe:
         probe.write(os.urandom(PROBE_BYTES))  # The file system may compress.
         probe.flush()
-        os.fsync(probe.fileno())
+        sync_file(probe.fileno())
         for free in _readings(free_space, directory):
             if abs(free - before) >= PROBE_BYTES // 2:
                 break

@@ -11,7 +11,6 @@ of the table. So a backup does not block the server's thread, even if the state 
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
@@ -49,7 +48,7 @@ from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_m
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.stores import open_reader
 from ostraka.storage.table.backing import successor
-from ostraka.system.files import is_regular_file
+from ostraka.system.files import is_regular_file, sync_file
 from ostraka.system.resources import lower_priority, raise_file_limit
 
 BLOCK_CACHE_BYTES: Final = 512 << 10
@@ -230,7 +229,7 @@ def write_out(content: Callable[[], Iterator[bytes]]) -> int:
                 while view:
                     view = view[out.write(view) :]
             if is_regular_file(1):
-                os.fsync(1)
+                sync_file(1)
     except (StorageError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         return 1

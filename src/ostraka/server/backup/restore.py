@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import Callable
 from functools import partial
@@ -30,7 +29,7 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership.bootstrap import as_initial_member, bootstrap_file, read_keys
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.system.files import open_file
+from ostraka.system.files import open_file, sync_file
 
 if TYPE_CHECKING:  # `survivors` imports many modules that a restore does not need.
     from ostraka.backup.recovery.survivors import Recovered
@@ -132,7 +131,7 @@ def _new_root_password(config: ServerConfig) -> bytes:
     with open(config.data_dir / ROOT_PASSWORD_FILE, "xb", opener=partial(open_file, mode=0o600)) as file:
         file.write(password and password + b"\n")
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     return password and bcrypt.hashpw(password, bcrypt.gensalt(config.bcrypt_cost, b"2a"))
 
 

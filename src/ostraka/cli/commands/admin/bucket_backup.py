@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 
 from ostraka.admin.backup.buckets import (
@@ -21,6 +20,7 @@ from ostraka.admin.backup.buckets import (
 )
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
+from ostraka.backup.scratch import scratch_directory
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_result
@@ -97,10 +97,11 @@ def _regular_file(path: Path) -> Iterator[Path]:
     if path.is_file():
         yield path
         return
-    with path.open("rb") as pipe, NamedTemporaryFile() as copy:
-        shutil.copyfileobj(pipe, copy)
-        copy.flush()
-        yield Path(copy.name)
+    with scratch_directory() as directory:
+        copy = directory / "backup"
+        with path.open("rb") as pipe, copy.open("wb") as file:
+            shutil.copyfileobj(pipe, file)
+        yield copy
 
 
 def _found_or_created(client: Client, name: str, saved: Any) -> Any:

@@ -10,12 +10,14 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
+from ostraka.admin.reporter import LOG
+from ostraka.admin.undo.backups import SavedKeys
 from ostraka.backup.chains import merging
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.restoring import local_files
 from ostraka.backup.scratch import scratch_directory
 from ostraka.cli.__main__ import main
-from ostraka.database.commands import Put
+from ostraka.database.commands import DeleteRange, Put
 from ostraka.errors import Corruption
 from tests.backup.chain_saver import ChainSaver
 from tests.sharding.local_keyspace import LocalKeyspace
@@ -64,6 +66,27 @@ def test_room_for_the_largest_part_is_enough(place, scratch, monkeypatch):
 
     monkeypatch.setattr(merging, "copy_link", copy_link)
     assert main(["backup", "verify", str(place), f"--extract={place.parent}/plain"]) == 0
+
+
+@pytest.mark.parametrize("is_same_disk", [True, False])
+def test_an_undo_writes_no_merged_file_and_copies_links_only_from_another_disk(
+    tmp_path, scratch, monkeypatch, is_same_disk
+):
+    saver, large = ChainSaver(tmp_path, monkeypatch), Random(0).randbytes(100_000)
+    for commands in [Put(b"a", large), Put(b"b", b"1"), Put(b"c", b"1")], [Put(b"b", b"2"), DeleteRange(b"c")]:
+        for command in commands:
+            saver.database.do(command)
+        saver.save()
+    other_free = 1 << 40 if is_same_disk else 1 << 30
+    monkeypatch.setattr(
+        shutil, "disk_usage", lambda path: SimpleNamespace(free=1 << 40 if path == saver.place else other_free)
+    )
+    pairs = {}
+    for pair in SavedKeys(Catalog(saver.place).backups[-1].path, "", LOG).pairs("", "", "", None):
+        pairs[pair.key] = pair.value
+        used = sum(file.lstat().st_size for file in scratch.glob("*/*"))
+        assert used // len(large) == (0 if is_same_disk else 1)
+    assert pairs == {b"a": large, b"b": b"2"} and not any(scratch.iterdir())
 
 
 def test_only_an_abandoned_directory_is_deleted(scratch):

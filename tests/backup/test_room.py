@@ -68,6 +68,14 @@ def test_backups_go_as_far_as_that_helps(tmp_path, monkeypatch, margin, needed, 
     assert disks.spare == pytest.approx((spare - freed) * MIB, abs=MIB)
 
 
+def test_a_save_frees_no_space_for_files_that_appear_while_it_runs(tmp_path, monkeypatch):
+    disks = Disks(tmp_path, monkeypatch, is_shared=True, delay=0)
+    room = BackupSpace(tmp_path, MemberSpace(("data",), 10 * MIB, 49 * MIB), disks, bool)
+    disks._changes.append((time.monotonic(), -30 * MIB))
+    room.require(3 * MIB)
+    assert disks.spare == pytest.approx(497 * MIB, abs=MIB)
+
+
 def test_a_late_report_of_freed_space_is_noticed_beside_a_faster_writer(tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage(total=1 << 40, free=1000))
     assert freed_by(lambda: 100, tmp_path, [900, 800, 700, 790]) == 100

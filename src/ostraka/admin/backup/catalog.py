@@ -151,15 +151,21 @@ class Backup:
     def _reading(self, part: Part, reporter: Reporter) -> Iterator[Path]:
         """The file of a part, if it is still the saved one."""
         with self._open(keeps=False) as files, ExitStack() as stack:
-            try:
+            with self._advising(part):
                 path = stack.enter_context(files.reading(part, partial(reporter.progress, unit="bytes")))
-            except UnreadableLink as error:
-                raise UnreadableLink(f"{error}: the file may be intact, so correct that, and try again") from error
-            except Corruption as error:
-                if not part.chain:
-                    raise
-                raise Corruption(f"{self._file} can't be restored, since {error}: {self._way_back()}") from error
             yield path
+
+    @contextmanager
+    def _advising(self, part: Part) -> Iterator[None]:
+        """Add the next step to the errors of a part's files."""
+        try:
+            yield
+        except UnreadableLink as error:
+            raise UnreadableLink(f"{error}: the file may be intact, so correct that, and try again") from error
+        except Corruption as error:
+            if not part.chain:
+                raise
+            raise Corruption(f"{self._file} can't be restored, since {error}: {self._way_back()}") from error
 
     def _way_back(self) -> str:
         """The advice for a backup with a broken chain."""

@@ -12,6 +12,9 @@ from typing import Any, Final
 from ostraka.admin.backup.catalog import Backup, Catalog, names_manifest
 from ostraka.admin.reporter import Reporter
 from ostraka.admin.undo.differences import Step, differences, whole_mistake
+from ostraka.api import etcd
+from ostraka.backup.chains.merging import current_rows
+from ostraka.backup.complete.links import Chains
 from ostraka.backup.complete.manifest import Part
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, revision_of
 from ostraka.errors import Refused
@@ -42,8 +45,15 @@ class SavedKeys:
         yield from self._pairs_of(backup)
 
     def _pairs_of(self, backup: Backup) -> Iterator[Any]:
-        with backup._reading(self._part(backup), self._reporter) as path:
-            yield from newest_pairs(open_backup(path))
+        part, location = self._part(backup), backup._location
+        if part.chain is None:
+            with backup._reading(part, self._reporter) as path:
+                yield from newest_pairs(open_backup(path))
+            return
+        # A merged file beside the plan would take more space than backups leave on a member's disk.
+        rows = current_rows(location, Chains(location.names()), part, partial(self._reporter.progress, unit="bytes"))
+        with backup._advising(part):
+            yield from (etcd.KeyValue.FromString(pair) for _, pair in rows)
 
     def check_choice(self, prefix: bytes, only_deleted: bool, planned: int) -> None:
         """Look for the mistake between the backups, unless the user has chosen one. `planned`: the number of changes.

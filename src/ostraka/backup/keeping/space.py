@@ -39,14 +39,15 @@ def free_space(directory: Path) -> int:
     return shutil.disk_usage(directory).free
 
 
+def have_same_free_space(directory: Path, other: Path) -> bool:
+    """That may be chance. A member writes meanwhile, so one figure is read before and after the other."""
+    before, free, after = free_space(other), free_space(directory), free_space(other)
+    return min(before, after) - TOLERANCE_BYTES <= free <= max(before, after) + TOLERANCE_BYTES
+
+
 def reports_same_space(directory: Path, space: MemberSpace) -> bool:
-    """True if one of the member's directories has as much free space as this one. That may be chance."""
-    for other in map(Path, space.directories):
-        # The member writes meanwhile, so its figure is read before and after.
-        before, free, after = free_space(other), free_space(directory), free_space(other)
-        if min(before, after) - TOLERANCE_BYTES <= free <= max(before, after) + TOLERANCE_BYTES:
-            return True
-    return False
+    """True if one of the member's directories has as much free space as this one."""
+    return any(have_same_free_space(directory, Path(other)) for other in space.directories)
 
 
 def takes_members_space(directory: Path, space: MemberSpace) -> bool:
@@ -104,7 +105,9 @@ class BackupSpace:
 
     def fits(self, size: int) -> bool:
         """True if `make` would do nothing."""
-        left = free_space(self._directory) - size
+        free = free_space(self._directory)
+        self._needed = max(min(self._needed, free), self._member.margin)  # Other files may have appeared.
+        left = free - size
         return left >= max(self._needed, MIN_FREE_BYTES) or left >= self._target()
 
     def _target(self) -> int:
@@ -131,8 +134,9 @@ class BackupSpace:
 
     def make(self, size: int) -> int:
         """Make space for a file of this size. Returns the bytes that it lacks, even with all allowed deletions."""
-        if self.fits(size):
-            return 0
+        return 0 if self.fits(size) else self._delete_for(size)
+
+    def _delete_for(self, size: int) -> int:
         if self._retention:
             self._retention.look()
         spare = self.spare_size()
@@ -154,7 +158,7 @@ class BackupSpace:
         self._needed = self._member.needed
         free = free_space(self._directory)
         if free < self._needed and self.spare_size() > max(self._member.margin - free, 0) and self._is_shared:
-            self.make(0)
+            self._delete_for(0)
 
     def _free(self, size: int) -> int:
         """Delete backups of at least this size, if there are that many. Returns the bytes that this has freed."""

@@ -26,7 +26,8 @@ GRACE_PERIOD = 20  # Seconds.
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "TemporaryFile", tempfile.NamedTemporaryFile)  # A volume counts only named files.
-    monkeypatch.setattr("ostraka.server.backup.pruning.GRACE_PERIOD", GRACE_PERIOD * SECOND)
+    for module in ("backup.pruning", "tasks.recent_files"):
+        monkeypatch.setattr(f"ostraka.server.{module}.GRACE_PERIOD", GRACE_PERIOD * SECOND)
     # The room for merges varies by more than these small backups can free.
     monkeypatch.setattr(Compactor if HAS_ROCKSDB else STORE, "backlog", lambda _: 0)
     with virtual_cluster(tmp_path) as cluster:
@@ -104,6 +105,66 @@ def test_temporary_files_delete_no_backup_for_a_history_that_would_stay(cluster,
     before = manifests(cluster)
     volume.other_bytes = volume.free() - volume.size // 8 - (2 << 20)
     time.sleep(0.6 * GRACE_PERIOD)
+    assert manifests(cluster) == before
+    until(lambda: before - manifests(cluster), GRACE_PERIOD)
+
+
+def with_history(cluster, monkeypatch, size, left):
+    """A small disk with backups, and 8 MiB of history. `left`: the free space beyond the margin, as a multiple of data.
+
+    The member has run for longer than the grace period. Returns its volume, and the history's first revision.
+    """
+    monkeypatch.setattr("ostraka.server.tasks.disk_space.MIN_CHECK_INTERVAL", SECOND // 2)
+    monkeypatch.setattr("ostraka.server.tasks.snapshot_headroom.RETRY_INTERVAL", 2 * SECOND)
+    members = with_backups(cluster, size)
+    member = members[0]
+    volume = Volume(96 << 20, [cluster.place, member.data / "table"])
+    volume.has = lambda path: True
+    member.machine.volumes = [volume]
+    for each in members:
+        each.stop()  # The margins follow the volume's size at the start.
+        each.flags += ["--keep-history=24h", "--backup-interval=1h"]
+    cluster.start()
+    client = cluster.client()
+    revisions = [client.put(f"{number % 4}", Random(number).randbytes(1 << 20)).revision for number in range(12)]
+    cluster.run("defrag")
+    volume.data = bytes_in(member.data / "table")
+    volume.other_bytes = volume.free() - volume.size // 8 - int(left * volume.data)
+    time.sleep(GRACE_PERIOD + 5)
+    return volume, revisions[0]
+
+
+@pytest.mark.parametrize(("size", "left"), [(1, 1.3), (3, 2.2)], ids=["for_headroom", "for_a_snapshot"])
+def test_temporary_files_cost_neither_a_backup_nor_history_unless_they_stay(cluster, monkeypatch, size, left):
+    """They are as large as the data, like those of `undo --backup` or `backup verify`. Clients keep writing."""
+    volume, first = with_history(cluster, monkeypatch, size, left)
+    client, before = cluster.client(), manifests(cluster)
+    volume.other_bytes += volume.data
+    for _ in range(int(0.7 * GRACE_PERIOD)):
+        client.put("small", "")
+        time.sleep(1)
+    assert manifests(cluster) == before
+    assert client.get("0", revision=first)
+    until(lambda: before - manifests(cluster), GRACE_PERIOD)
+
+
+def test_a_runaway_beside_temporary_files_does_not_wait_for_them(cluster, monkeypatch):
+    volume, _ = with_history(cluster, monkeypatch, 1, 1.3)
+    client, before = cluster.client(), manifests(cluster)
+    volume.other_bytes += volume.data
+    for number in range(int(0.7 * GRACE_PERIOD)):
+        client.put("0", Random(number).randbytes(200_000))
+        time.sleep(1)
+    assert before - manifests(cluster)
+
+
+def test_an_earlier_shortage_does_not_count_for_temporary_files(cluster, monkeypatch):
+    """Backups leave less space than the member waits for, since they count obsolete rows as free."""
+    monkeypatch.setattr("ostraka.server.rpc.member.Member.live_size", lambda member: int(0.92 * member.state_size()))
+    volume, _ = with_history(cluster, monkeypatch, 1, 1.15)
+    before = manifests(cluster)
+    volume.other_bytes += volume.data // 4
+    time.sleep(0.7 * GRACE_PERIOD)
     assert manifests(cluster) == before
     until(lambda: before - manifests(cluster), GRACE_PERIOD)
 

@@ -39,10 +39,10 @@ class DirectoryPruner:
         self._busy: Final = threading.Lock()
 
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
-        self._in_thread(partial(reports_same_space, self._location.path, self._backups.space()), done)
+        self._in_thread(partial(reports_same_space, self._location.path, self._backups.space(0)), done)
 
-    def prune(self, for_history: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
-        space = self._backups.space(for_history)
+    def prune(self, needed: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+        space = self._backups.space(needed)
 
         def delete() -> Pruned:
             checks = ChainChecks(self._location, self._location.stamps(), self._checked | self._backups.checked_files())

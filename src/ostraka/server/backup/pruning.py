@@ -26,9 +26,9 @@ from ostraka.server.backup.series_writer import SeriesWriter
 from ostraka.server.monitoring.needed_space import needed_space
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
+from ostraka.server.tasks.recent_files import GRACE_PERIOD, RecentFiles
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
 
-GRACE_PERIOD: Final[Duration] = 600 * SECOND  # A shorter shortage may be due to temporary files, as those of an undo.
 RETRY_INTERVAL: Final[Duration] = 5 * SECOND  # The pause after an attempt that has deleted nothing.
 COMPARISON_TIMEOUT: Final[Duration] = 2 * SECOND  # A mount that hangs is not the member's disk.
 PRUNING_TIMEOUT: Final[Duration] = 120 * SECOND
@@ -50,8 +50,8 @@ class BackupPruner(Protocol):
     def compare_space(self, done: Callable[[bool | NotExecuted], None]) -> None:
         """Find out whether the location reports the same free space as the member's disk."""
 
-    def prune(self, for_history: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
-        """Delete backups until the member has its `needed_space`."""
+    def prune(self, needed: int, series: Series, survey: Survey, seen: SeenBackups | None, done: OnPruned) -> None:
+        """Delete backups until the member has this many free bytes beyond the margin that puts need."""
 
 
 class BackupPruning:
@@ -67,26 +67,29 @@ class BackupPruning:
         self._next_report: Instant = 0
         self._had_space_at: Instant = member.host.clock.now()
         self._was_full = False
+        self._recent_files: Final = RecentFiles(member)
         self._history_bytes = 0  # The aim of the running attempt.
+        self._ignored_files = self._recent_files  # The files for which it frees no space.
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
         now, headroom = self._member.host.clock.now(), self._disk.headroom_beyond_puts()
         may_retry = now >= self._retry_at or (is_full and not self._was_full)
         self._was_full = is_full
+        self._recent_files.measure(headroom)
         if headroom >= needed_space(self._member):
             self._had_space_at = now
             return
         self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
         if (headroom < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
-            self._history_bytes = 0
+            self._history_bytes, self._ignored_files = 0, self._recent_files
             self._task.start()
 
-    def prune_now(self, for_history: int) -> Waits[None]:
+    def prune_now(self, for_history: int, ignored_files: RecentFiles) -> Waits[None]:
         """Return once the backups have freed as much space as they can. An earlier attempt may have aimed at less."""
         yield from self._await_end()
-        if self._disk.headroom_beyond_puts() < needed_space(self._member, for_history):
-            self._history_bytes = for_history
+        if self._disk.headroom_beyond_puts() + ignored_files.size < needed_space(self._member, for_history):
+            self._history_bytes, self._ignored_files = for_history, ignored_files
             self._task.start()
             yield from self._await_end()
 
@@ -112,7 +115,8 @@ class BackupPruning:
         series, survey = yield from self._series.preview()
         if self._member.fence.alarms:  # The newest backup may have the wrong data, and puts fail anyway.
             return 0
-        prune = partial(self._pruner.prune, self._history_bytes, series, survey, self._series.record.seen)
+        needed = needed_space(self._member, self._history_bytes, after_rewrite=True) - self._ignored_files.size
+        prune = partial(self._pruner.prune, max(needed, 0), series, survey, self._series.record.seen)
         pruned: Pruned = yield within(clock, PRUNING_TIMEOUT, Wait(prune))
         if pruned.deleted:
             record = self._series.record

@@ -97,15 +97,16 @@ class ScheduledBackups:
         done: Callable[[str, str], None],
     ) -> None:
         settings = self._config.backups.in_effect(series is not None)
-        job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=self.space())
+        space = self.space(needed_space(self._listener.member, after_rewrite=True))
+        job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=space)
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
         self._task = self._listener.loop.create_task(self._run(replace(job, midnights=midnights), done))
 
-    def space(self, for_history: int = 0) -> MemberSpace:
+    def space(self, needed: int) -> MemberSpace:
+        """`needed`: the free bytes beyond the margin that puts need."""
         member, config = self._listener.member, self._config
         for_merges = max(free_bytes(config.data_dir) - member.host.store_free(), 0)
         margin = member.free_for_puts + for_merges
-        needed = needed_space(member, for_history, after_rewrite=True)
         return MemberSpace(
             tuple([str(directory.absolute()) for directory in config.directories]), margin, margin + needed
         )

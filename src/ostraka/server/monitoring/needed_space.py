@@ -32,9 +32,9 @@ def largest_snapshot(member: Member) -> int:
     )
 
 
-def data_limit(member: Member, snapshot: int) -> int:
+def data_limit(member: Member, snapshot: int, headroom: int) -> int:
     """The size of the data up to which a snapshot fits beside it. `snapshot`: its current size."""
-    return int((member.state_size() + snapshot_headroom(member)) / _with_snapshot(member, snapshot))
+    return int((member.state_size() + headroom) / _with_snapshot(member, snapshot))
 
 
 def _with_snapshot(member: Member, snapshot: int) -> float:

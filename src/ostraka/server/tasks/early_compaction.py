@@ -1,8 +1,8 @@
 """Early compaction: a node compacts recent history, too, before that history fills its space.
 
 History goes early only if that frees the space that is missing, and only its oldest part. One node's compaction removes
-it for the whole cluster, so the node measures first. It makes no guess whether other programs' files will stay.
-Backups on its disk go before any history, except the daily ones: see `needed_space`.
+it for the whole cluster, so the node measures first. Backups on its disk go before any history, except the daily ones:
+see `needed_space`. So a member with backups counts `recent_files` as free space, unless its data grows meanwhile.
 
 A fixed threshold would be wrong: once the current values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the headroom that the last compaction has left.
@@ -28,6 +28,7 @@ from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import DroppableHistory, OnDropped, measure_history
+from ostraka.server.tasks.recent_files import RecentFiles
 from ostraka.server.tasks.short_history import REPORT_INTERVAL
 from ostraka.server.tasks.snapshot_headroom import SnapshotHeadroom
 
@@ -42,6 +43,7 @@ INSTALL_TIME: Final[Duration] = 60 * SECOND  # The files of a state that a snaps
 MIN_GAIN: Final = 0.25  # The part by which a compaction must enlarge the remaining headroom, unless the node is full.
 WANTED_GAIN: Final = 2  # The most by which it enlarges that headroom, as a multiple of it.
 REWRITE_GAIN: Final = 0.1  # The part of the data that it frees if it can, since all files are rewritten for it.
+MAX_WAITING_GROWTH: Final = 0.01  # The part of the headroom that writers may fill while it waits for files to go.
 MEASURE_FACTOR: Final = 10  # A full node pauses this many times as long as its last futile measurement took.
 
 
@@ -61,13 +63,14 @@ class EarlyCompaction:
         keeps_snapshot_headroom: Callable[[], bool] = lambda: False,
         on_dropped: OnDropped = lambda keyspace, revision: None,
     ) -> None:
-        self.prune_backups: Callable[[int], Waits[None]] | None = None  # See `BackupPruning.prune_now`.
+        self.prune_backups: Callable[[int, RecentFiles], Waits[None]] | None = None  # `BackupPruning.prune_now`.
         self._member: Final = member
         self._disk: Final = disk
         self._is_allowed: Final = is_allowed
         self._keeps_snapshot_headroom: Final = keeps_snapshot_headroom
+        self._recent_files: Final = RecentFiles(member, MAX_WAITING_GROWTH)
         self._snapshot_headroom: Final = SnapshotHeadroom(
-            member, disk, FULL_RETENTION, self._report, on_dropped, self._await_backups
+            member, disk, FULL_RETENTION, self._report, on_dropped, self._await_backups, self._recent_files
         )
         self._on_dropped: Final = on_dropped
         self._task: Final = Task(member.host, self._compact)
@@ -146,6 +149,8 @@ class EarlyCompaction:
         used, now = member.capacity_in_use(), member.host.clock.now()
         capacity = member.capacity()
         self._is_full = is_full
+        if self.prune_backups is not None:
+            self._recent_files.measure(self._disk.headroom_beyond_puts())
         if not is_full:
             self._last_drop = None
         is_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
@@ -163,7 +168,7 @@ class EarlyCompaction:
         if has_two_states:
             self._lowest = used
         self._lowest = min(self._lowest, used)
-        filled = (used - self._lowest) / max(capacity - self._lowest, 1)
+        filled = (used - self._lowest) / max(self._lasting_capacity() - self._lowest, 1)
         if now - self._kept_since >= FULL_RETENTION:
             is_due = is_full or filled > COMPACT_AT
         else:
@@ -180,6 +185,10 @@ class EarlyCompaction:
             self._kept_capacity = capacity
         elif is_due and not (self._task.is_running or self._disk.is_sweeping()):  # It would delay the return of space.
             self._task.start()
+
+    def _lasting_capacity(self) -> int:
+        """The capacity once the recent files are gone."""
+        return self._member.quota or self._member.capacity() + self._recent_files.size
 
     def _is_outrun_by_writes(self, used: int, now: Instant) -> bool:
         """True if writes would fill the headroom within `FULL_RETENTION`. Other programs' files don't count."""
@@ -210,7 +219,7 @@ class EarlyCompaction:
     def _wanted_gain(self, freeable: int) -> float:
         """The bytes of history to drop. 0: the node has headroom or is full, or the history would gain it little."""
         used = self._member.capacity_in_use()
-        headroom = max(self._member.capacity() - used, 0)
+        headroom = max(self._lasting_capacity() - used, 0)
         if self._is_full or headroom >= used or freeable <= MIN_GAIN * headroom:
             return 0
         return max(WANTED_GAIN * headroom, REWRITE_GAIN * used)
@@ -238,7 +247,7 @@ class EarlyCompaction:
     def _await_backups(self, for_history: int = 0) -> Waits[None]:
         """Let older backups go first. This is the last step before a decision, which needs the new figures."""
         if self.prune_backups is not None:
-            yield from self.prune_backups(for_history)
+            yield from self.prune_backups(for_history, self._recent_files)
             self._member.disk_headroom = self._disk.headroom()
 
     def _is_freed_space_taken(self) -> bool:

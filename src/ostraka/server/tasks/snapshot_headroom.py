@@ -29,6 +29,7 @@ from ostraka.server.monitoring.needed_space import (
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import OnDropped, measure_history
+from ostraka.server.tasks.recent_files import RecentFiles
 
 SHRINK_TO: Final = 0.6  # The part of the limit that it aims at.
 MIN_GROWTH: Final = 0.05  # The part of the limit by which the data must grow between two attempts.
@@ -53,6 +54,7 @@ class SnapshotHeadroom:
         report: Callable[[str], None],
         on_dropped: OnDropped,
         await_backups: Callable[[int], Waits[None]],
+        recent_files: RecentFiles,
     ) -> None:
         self._member: Final = member
         self._disk: Final = disk
@@ -60,6 +62,7 @@ class SnapshotHeadroom:
         self._report: Final = report
         self._on_dropped: Final = on_dropped
         self._await_backups: Final = await_backups
+        self._recent_files: Final = recent_files
         self._task: Final = Task(member.host, self._shrink)
         self._recent: Final[deque[_Sample]] = deque()  # The samples that are younger than `spared`.
         self._old_enough: dict[ServedKeyspace, int] = {}  # The revisions up to which it may compact.
@@ -89,13 +92,16 @@ class SnapshotHeadroom:
             return
         if not (snapshot := largest_snapshot(member)):
             return
-        self._limit = data_limit(member, snapshot)
+        self._limit = data_limit(member, snapshot, self._headroom())
         # An attempt reads the history, and may free nothing. If size alone decided, a node with large current values
         # would repeat that without end. So it waits for growth, or for a pause and new revisions, such as deletions.
         has_grown = used > self._lowest + MIN_GROWTH * self._limit
         may_retry = member.host.clock.now() >= self._retry_at and self._revisions() != self._tried_revisions
-        if (has_grown or may_retry) and snapshot_headroom(member) < space_for_history(member, snapshot):
+        if (has_grown or may_retry) and self._headroom() < space_for_history(member, snapshot):
             self._task.start()
+
+    def _headroom(self) -> int:
+        return snapshot_headroom(self._member) + self._recent_files.size
 
     def _sample_revisions(self) -> None:
         """Note the revisions in advance. If an attempt waited for them to age, writers would use up the headroom."""
@@ -146,7 +152,7 @@ class SnapshotHeadroom:
             return
         snapshot = largest_snapshot(member)
         yield from self._await_backups(space_for_history(member, snapshot))
-        self._limit = data_limit(member, snapshot)
+        self._limit = data_limit(member, snapshot, self._headroom())
         if size <= (SHRINK_AT - MIN_GROWTH) * self._limit:  # Pruning backups has freed the space.
             return
         share = min((size - SHRINK_TO * self._limit) / freeable, 1)

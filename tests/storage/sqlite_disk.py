@@ -22,7 +22,9 @@ _Open = CFUNCTYPE(c_int, c_void_p, c_void_p, c_void_p, c_int, c_void_p)
 _Transfer = CFUNCTYPE(c_int, c_void_p, c_void_p, c_int, c_int64)
 _Truncate = CFUNCTYPE(c_int, c_void_p, c_int64)
 _Sync = CFUNCTYPE(c_int, c_void_p, c_int)
-_HOOKS = {"read": (2, _Transfer), "write": (3, _Transfer), "truncate": (4, _Truncate), "sync": (5, _Sync)}
+_Map = CFUNCTYPE(c_int, c_void_p, c_int, c_int, c_int, c_void_p)
+_CHANGES = {"write": (3, _Transfer), "truncate": (4, _Truncate), "sync": (5, _Sync)}
+_HOOKS = _CHANGES | {"read": (2, _Transfer), "lock": (7, _Sync), "map": (13, _Map)}
 _Methods = c_void_p * 19  # sqlite3_io_methods. `_HOOKS` has positions in it.
 _KEPT = []  # SQLite may still call these objects when Python deletes a connection.
 
@@ -51,6 +53,8 @@ class WatchedDisk:
             methods = _Methods(*_Methods.from_address(pointer.value))
             name = Path(ctypes.string_at(path).decode()).name
             for operation, (at, kind) in _HOOKS.items():
+                if not methods[at]:  # A journal has no shared memory.
+                    continue
                 _KEPT.append(kind(self._hook(operation, name, kind(methods[at]))))
                 methods[at] = ctypes.cast(_KEPT[-1], c_void_p)
             _KEPT.append(methods)
@@ -62,7 +66,7 @@ class WatchedDisk:
             code = self.fault(operation, name) or real(file, *arguments)
             if operation == "write" and not code:
                 self.steps.append((operation, name, arguments[2], ctypes.string_at(*arguments[:2])))
-            elif operation != "read":
+            elif operation in _CHANGES:
                 self.steps.append((f"failed {operation}" if code else operation, name, arguments[0], b""))
             return code
 

@@ -103,9 +103,11 @@ def _uses_sqlite(path: Path) -> bool:
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         raise ConfigurationError("a member can't run on a free-threaded Python: install Ostraka with an ordinary build")
     try:
-        import sqlite3  # noqa: F401
+        import sqlite3
     except ImportError as error:
         raise ConfigurationError(f"{path} needs the module sqlite3, which this Python lacks: use another") from error
+    if sqlite3.sqlite_version_info < (3, 16):  # It would reject valid statements, which looks like damage.
+        raise ConfigurationError(f"{path} needs SQLite 3.16 or later, and this Python has an older one: use another")
     return True
 
 

@@ -8,3 +8,6 @@ _ON_WINDOWS: Final = (".\\", "..\\", "\\", "~\\", *[drive + slash for drive in _
 
 NATIVE_PREFIXES: Final = _ON_WINDOWS if sys.platform == "win32" else ()
 """The beginnings that only a path has, besides those of POSIX."""
+
+MAX_PATH_LENGTH: Final = 259 if sys.platform == "win32" else 1023
+"""The length of a path that always works. Windows allows more only after a change of its settings."""

@@ -18,13 +18,15 @@ from contextlib import closing, suppress
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final
+from urllib.parse import quote
 from zlib import crc32
 
 import msgspec
 
 from ostraka.errors import Corruption, NewerFormat, StorageError
+from ostraka.storage.sqlite import environment
 from ostraka.storage.sqlite.tree import Node, Ref
-from ostraka.storage.table.damage import SQLITE_FILE
+from ostraka.storage.table.damage import SQLITE_FILE, EnvironmentFailure
 from ostraka.system.files import delete, replace, sync_directory
 
 FORMAT = 1
@@ -54,6 +56,8 @@ _SETTINGS: Final = """
 # All statements are fixed. So if one is invalid, or violates a constraint, the file's schema is damaged.
 _DAMAGE: Final = sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_TOOBIG
 _UNREADABLE: Final = sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB
+_FAILED_READS: Final = sqlite3.SQLITE_IOERR_READ, 8458  # The latter is SQLITE_IOERR_CORRUPTFS, since 3.34.
+_WRITE_VERSION_OFFSET: Final = 18
 _decode_node: Final = msgspec.msgpack.Decoder(tuple[int, int, list[bytes], list[bytes | Ref]]).decode
 
 
@@ -71,7 +75,11 @@ class SuspectedDamage(Corruption):
     """SQLite can't read its file. It reports a disk that has failed for a moment in the same way as damage."""
 
 
-class DiskFull(StorageError):
+class FailedRead(SuspectedDamage):
+    """The system has refused a read: for a bad sector, or for a passing cause such as a network's timeout."""
+
+
+class DiskFull(EnvironmentFailure):
     """A write of SQLite has found no space."""
 
 
@@ -171,12 +179,13 @@ class Connection:
         self._lock: Final = RLock()
         self._db: sqlite3.Connection | None = None
         self._is_writer: Final = access.startswith("mode=rw")
-        file = file or path / SQLITE_FILE
-        if access != "mode=rwc" and not file.stat().st_size:  # SQLite would take it for new, and delete its WAL.
+        self._file: Final = file or path / SQLITE_FILE
+        if access != "mode=rwc" and not self._file.stat().st_size:  # SQLite would take it for new, and delete its WAL.
             raise self.damaged("it is empty")
         try:
             self._db = sqlite3.connect(
-                f"{file.absolute().as_uri()}?{access}",
+                # With `Path.as_uri`, a share on Windows would become the URI's host, which SQLite refuses.
+                f"file:{quote(os.fsencode(self._file.absolute()), safe='')}?{access}",
                 uri=True,
                 timeout=BUSY_MILLISECONDS / 1000,
                 isolation_level=None,
@@ -258,21 +267,25 @@ class Connection:
 
     def _failure(self, error: Exception) -> StorageError:
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # Or the message quotes damaged text.
-        has_wrong_header = code == sqlite3.SQLITE_READONLY and self._may(os.W_OK)
-        if code & 0xFF in _DAMAGE:
+        if code & 0xFF in _DAMAGE and self._db is not None:  # The opening itself runs no statement.
             return self.damaged(str(error))
-        if code & 0xFF in _UNREADABLE or code == sqlite3.SQLITE_IOERR_READ or has_wrong_header:
+        if code in _FAILED_READS:
+            return self.damaged(str(error), FailedRead)
+        if code & 0xFF in _UNREADABLE or (code == sqlite3.SQLITE_READONLY and _forbids_writes(self._file)):
             return self.damaged(str(error), SuspectedDamage)
         failed = f"the table in {self.path} failed: {SQLITE_FILE}"
         # Callers look for the system's own words, which SQLite does not pass on.
         if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE):
             return DiskFull(f"{failed}: {os.strerror(errno.ENOSPC)}")
-        if code & 0xFF in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY) and not self._may(os.R_OK | os.W_OK):
-            return StorageError(f"{failed}: {os.strerror(errno.EACCES)}")
-        return StorageError(f"{failed}: {error} ({getattr(error, 'sqlite_errorname', '')})")
+        cause = environment.cause_of(code, self._file, self._is_writer)
+        return EnvironmentFailure(f"{failed}: {cause or error} ({getattr(error, 'sqlite_errorname', '')})")
 
-    def _may(self, access: int) -> bool:
-        return all(os.access(file, access) for file in (self.path, *self.path.glob(f"{SQLITE_FILE}*")))
+
+def _forbids_writes(file: Path) -> bool:
+    """True if the header has a write version that no SQLite knows."""
+    with suppress(OSError), file.open("rb") as opened:
+        return opened.read(_WRITE_VERSION_OFFSET + 1)[_WRITE_VERSION_OFFSET:] > b"\x02"
+    return False
 
 
 _connections: Final[weakref.WeakSet[Connection]] = weakref.WeakSet()

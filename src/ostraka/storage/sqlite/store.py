@@ -22,13 +22,21 @@ import msgspec
 from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.sqlite import file, other_tools, tree
-from ostraka.storage.sqlite.file import HEAD_ID, Connection, Head, SuspectedDamage
+from ostraka.storage.sqlite.environment import NO_MAPPINGS
+from ostraka.storage.sqlite.file import HEAD_ID, Connection, FailedRead, Head, SuspectedDamage
 from ostraka.storage.sqlite.owner_locks import OwnerLocks
 from ostraka.storage.sqlite.reader import Epoch, SqliteReader
 from ostraka.storage.sqlite.tree import Child, Edit, Node, Ref
 from ostraka.storage.sqlite.writer import Save, Writer
 from ostraka.storage.table.backing import Batch, Pinned, successor
-from ostraka.storage.table.damage import SQLITE_FILE, marked_damage, note_damage, require_undamaged
+from ostraka.storage.table.damage import (
+    SQLITE_FILE,
+    EnvironmentFailure,
+    is_unreadable,
+    marked_damage,
+    note_damage,
+    require_undamaged,
+)
 from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed, HeldSpace
 
 _SAVES_PER_MEMTABLE: Final = 4  # The event loop encodes a whole save at once.
@@ -56,10 +64,7 @@ class SqliteStore(SqliteReader):
         self._observe: Final = observe
         self._save_bytes: Final = memtable // _SAVES_PER_MEMTABLE
         try:
-            connection, head, writer, locks = self._open()
-        except SuspectedDamage as error:
-            self._mark(error)
-            raise
+            connection, head, writer, locks = self._open_twice()
         except OSError as error:
             raise StorageError(f"the table in {path} failed: {error}") from error
         super().__init__(connection, head, cache_size)
@@ -73,12 +78,29 @@ class SqliteStore(SqliteReader):
         self._earlier_epochs: list[weakref.ref[Epoch]] = []
         self._is_closed = False
 
+    def _open_twice(self) -> tuple[Connection, Head, Writer, OwnerLocks]:
+        """A Corruption sets the store aside, so one failed read must not raise it."""
+        try:
+            return self._open()
+        except SuspectedDamage as error:
+            self._mark(error)  # The second attempt checks the whole file.
+        try:
+            return self._open()
+        except SuspectedDamage as error:
+            self._mark(error)
+            if isinstance(error, FailedRead) and not any(map(is_unreadable, self._path.glob(f"{SQLITE_FILE}*"))):
+                raise EnvironmentFailure(
+                    f"the table in {self._path} can't be read, but has no bad sector: check the volume and the "
+                    "system's log, and start again"
+                ) from error
+            raise
+
     def _open(self) -> tuple[Connection, Head, Writer, OwnerLocks]:
         path = self._path
         make_directories(path)
         was_suspected = bool(marked_damage(path))
         require_undamaged(path)
-        if not (path / SQLITE_FILE).exists():
+        if path / SQLITE_FILE not in path.iterdir():  # `exists` may be false for any error, such as too long a path.
             if file.last_flush(path) is not None or (path / file.WAL_FILE).exists():
                 raise Corruption(f"the table in {path} is damaged: {SQLITE_FILE} is missing")
             make_directories(path / file.FLUSH_MARKS)
@@ -91,6 +113,8 @@ class SqliteStore(SqliteReader):
             connection = Connection(path, "mode=ro")
             on_failure.callback(connection.close)
             head = connection.flushed_head()
+            if connection.run("pragma journal_mode") != [(b"wal",)]:  # SQLite declines it without an error.
+                raise EnvironmentFailure(f"the table in {path} failed: {NO_MAPPINGS}")
             if was_suspected:
                 connection.require_whole()
             writer = Writer(path, self._save_bytes // 2, self._oldest_view, self._mark)

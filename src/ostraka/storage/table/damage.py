@@ -37,6 +37,10 @@ _UNKNOWN_FORMAT: Final = re.compile(r"unsupported format_version: (\d{1,2}) in (
 _HIGHEST_FORMAT: Final = 15  # RocksDB counts its formats one by one, so a number above this is damage.
 
 
+class EnvironmentFailure(StorageError):
+    """A store has failed because of its path, its file system or a lack of resources. Its files may be whole."""
+
+
 def storage_error(path: Path, error: Exception) -> Exception:
     """Convert an error of RocksDB to one of Ostraka's, and mark the store if the error shows damage.
 
@@ -80,6 +84,8 @@ def require_no_fault_of_the_process(error: Exception) -> None:
             f"{error}. This is no sign of damage: run the command as a user who may read all files, with enough "
             "memory, room in TMPDIR, and a high limit of open files (ulimit -n)"
         ) from error
+    if isinstance(error, EnvironmentFailure):
+        raise error
 
 
 def is_damage_of_files(damage: str) -> bool:
@@ -119,7 +125,7 @@ def _damage(path: Path) -> str:
     mark = path / _MARK
     if mark.exists():
         text = mark.read_text("utf-8")
-        if text.startswith("Corruption") or any(_is_unreadable(file) for file in path.iterdir() if str(file) in text):
+        if text.startswith("Corruption") or any(is_unreadable(file) for file in path.iterdir() if str(file) in text):
             return text
         mark.unlink()
     for pattern in ("CURRENT", "MANIFEST-*"):  # Without CURRENT, RocksDB would begin a new table.
@@ -128,7 +134,8 @@ def _damage(path: Path) -> str:
     return ""
 
 
-def _is_unreadable(file: Path) -> bool:
+def is_unreadable(file: Path) -> bool:
+    """True if the file has a bad sector."""
     try:
         with file.open("rb") as opened:
             while opened.read(1 << 20):

@@ -22,6 +22,8 @@ from tests.seeds import IS_SOAK
 from tests.storage.sqlite_files import FILE, contents_of
 from tests.stores import needs_rocksdb
 
+BEFORE_SQLITE = releases.RELEASES[: releases.RELEASES.index("c2ca2f89")]
+
 
 @pytest.fixture
 def install_rocksdict(monkeypatch):
@@ -76,7 +78,7 @@ def test_doctor_names_sqlite(tmp_path, install_rocksdict, capsys):
 @pytest.mark.real("earlier releases")
 @needs_rocksdb
 @releases.needs_history
-@pytest.mark.parametrize("release", [*releases.RELEASES] if IS_SOAK else [releases.RELEASES[0], releases.RELEASES[-1]])
+@pytest.mark.parametrize("release", BEFORE_SQLITE if IS_SOAK else [BEFORE_SQLITE[0], BEFORE_SQLITE[-1]])
 def test_an_earlier_release_refuses_sqlite_and_does_no_harm(tmp_path, install_rocksdict, release):
     """The other files are the release's own, so that no newer format protects the table."""
     data, source = tmp_path / "data", releases.check_out(release, tmp_path, "src") / "src"

@@ -6,20 +6,16 @@ import json
 import shutil
 from datetime import timedelta
 from hashlib import sha256
-from unittest.mock import MagicMock
 
 import msgspec
 import pytest
 from msgspec import UNSET
 
-from ostraka.admin import Backup, Catalog
-from ostraka.admin.backup import lost_cluster
+from ostraka.admin import Catalog
 from ostraka.backup.complete.manifest import Origin
-from ostraka.backup.complete.schedule import BackupJob, ClusterFlags, read_record
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.times import past_time
-from ostraka.database.commands import VERSION_15
 from ostraka.errors import Corruption, NotExecuted, Refused
 from tests.backup.saver import MIDNIGHT
 
@@ -141,19 +137,3 @@ def test_the_digest_of_a_manifest_is_right_for_releases_that_ignore_its_origin(s
     fields = json.loads(next(saver.place.glob("*.manifest.json")).read_text())
     assert fields.pop("origin") and fields.pop("upkeep")
     assert fields["sha256"] == sha256(msgspec.json.encode(fields | {"sha256": ""})).hexdigest()
-
-
-def test_an_automatic_restore_during_an_upgrade_continues_the_branch(saver, tmp_path, monkeypatch):
-    saver.save(1, 2)
-    record = tmp_path / "new"
-    job = BackupJob(str(saver.place), 2, "a", str(record), 0, (), "unix://never-called", "", ClusterFlags("a1", "", []))
-    monkeypatch.setattr(Backup, "verify", MagicMock())
-    monkeypatch.setattr(lost_cluster.Client, "call", lambda *_: MagicMock(command_version=VERSION_15))
-    monkeypatch.setattr(lost_cluster, "note_automatic_restore", MagicMock())
-    monkeypatch.setattr(lost_cluster, "Restore", MagicMock(side_effect=[Refused("another has begun"), MagicMock()]))
-    with pytest.raises(Refused):
-        lost_cluster.restore_lost(job)
-    assert not record.exists()
-    lost_cluster.restore_lost(job)
-    saver.save(3, disk=record.name, heard=[read_record(record, job.location).newest])
-    assert chosen(saver) == 3

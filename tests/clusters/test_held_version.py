@@ -39,6 +39,11 @@ def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeyp
         for command, text in (("status", "(holds command version"), ("doctor", "--hold-command-version keeps")):
             main([command, "--endpoints", cluster.endpoints[0]])
             assert text in " ".join(capsys.readouterr().out.split())
+        at_member = "--endpoints", cluster.endpoints[0]
+        assert main(["backup", "save", "saved", *at_member]) == main(["snapshot", "save", "saved.db", *at_member]) == 0
+        restore = ["keyspace", "restore", "copy", "saved.db", *at_member]
+        assert main(restore) != 0 and "without --hold-command-version" in " ".join(capsys.readouterr().err.split())
         member.kill()
         cluster.launch(member)
         until(lambda: RAISED in member.output(), RAISED, cluster)
+        assert main(restore) == 0

@@ -21,7 +21,6 @@ from ostraka.backup.restoring.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
 from ostraka.database.commands import KeyValue
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import (
     CLOSED,
     OPEN,
@@ -111,12 +110,14 @@ class Copier:
             await self._require_stopped_source()
             return False
         await source.read_revision()
+        await source.require_version()
+        await (target if exists else target.in_keyspace("")).require_version()
         if (await source.read_status()).keyspace and not target.keyspace:
             raise Refused("only a sharded keyspace can mirror a sharded one: add --keyspace; nothing was done")
         if target.keyspace:
             if source.status.phase in CLOSED:
                 raise Refused("the source is a mirror itself: copy its source, or open it first; nothing was done")
-            self._uses_fence = await source.has_fences()
+            self._uses_fence = not await source.is_etcd()  # etcd has no other keyspaces, so it is stopped as a whole.
             await self._check_users()
         if not exists:
             await self.settings.create_keyspace()
@@ -138,14 +139,8 @@ class Copier:
             )
 
     async def source_keyspaces(self) -> dict[str, int]:
-        """The sharded keyspaces that belong into this mirror, as far as both clusters can copy them."""
-        if self.target.keyspace or not Feature.SHARDED_MIRRORS.is_in(self.target.status.command_version):
-            return {}
-        return (
-            await self.source.keyspaces()
-            if Feature.SHARDED_MIRRORS.is_in((await self.source.read_status()).command_version)
-            else {}
-        )
+        """The sharded keyspaces that belong into this mirror."""
+        return {} if self.target.keyspace else await self.source.keyspaces()
 
     def child(self, name: str) -> Copier:
         """A copier of a sharded keyspace between the same clusters."""
@@ -298,7 +293,7 @@ class Copier:
         if parts and parts != self._not_copied:
             self.report(f"warning: this data is not copied: {', '.join(parts)}")
         self._not_copied = parts
-        if parts != status.not_copied and Feature.MIRROR_COVERAGE.is_in(status.command_version):
+        if parts != status.not_copied:
             await self.target.send(ReportNotCopied(parts))
 
     async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:

@@ -12,7 +12,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.database.commands import KeyValue
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import MAX_DELETED_RANGES, Append, Load, WithDeletions
 from ostraka.mirror.clusters import Target
 
@@ -27,7 +26,7 @@ async def send_changes(target: Target, action: Append | Load) -> None:
     changes = Counter(pair.key for pair in pairs)
     # The first change always stays, since a revision needs one.
     deleted = {pair.key for pair in pairs[1:] if not pair.version and changes[pair.key] == 1}
-    if len(deleted) <= MAX_LISTED_DELETIONS or not Feature.MIRROR_DELETIONS.is_in(target.status.command_version):
+    if len(deleted) <= MAX_LISTED_DELETIONS:
         await target.send(action)
         return
     if earlier := action.pairs[: -len(pairs)]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import FINISHED_FENCE, Finish, Phase
 from ostraka.errors import Refused
 from ostraka.mirror.clusters import Source, Target
@@ -20,18 +19,14 @@ async def finish_mirror(target: Target, source: Source | None, report: Callable[
     """Finish one keyspace. `source`: its source's cluster; None: that is the mirror's own, or it is shut down."""
     status = await target.read_status()
     if status.phase in (Phase.SWITCHED, Phase.FINISHED):
-        if (
-            source is None
-            and status.source == target.cluster
-            and Feature.FINISHED_SOURCES.is_in(status.command_version)
-        ):
+        if source is None and status.source == target.cluster:
             source = Source(target.calls)
         if source is not None:
             await _end_source(target, source.in_keyspace(""))
         elif status.phase == Phase.SWITCHED:
             report(
                 "warning: if the source still runs, it renews leases and serves stale reads: shut it down, or repeat "
-                "this command with --from if it is an upgraded Ostraka cluster"
+                "this command with --from if it is an Ostraka cluster"
             )
     await target.begin(Finish())
 
@@ -42,11 +37,12 @@ async def _end_source(target: Target, cluster: Source) -> None:
     cluster.cluster = mirror.source
     await cluster.read_revision()  # This checks the cluster's id.
     names = {0: ""} | {number: name for name, number in (await cluster.keyspaces()).items()}
-    if not Feature.FINISHED_SOURCES.is_in((await cluster.read_status()).command_version):
+    if await cluster.is_etcd():
         raise Refused(
-            "the source is etcd, or not upgraded, so it can't end its renewals, reads and watches: shut it down, and "
-            "repeat the command without --from; nothing was done"
+            "the source is etcd, so it can't end its renewals, reads and watches: shut it down, and repeat the command "
+            "without --from; nothing was done"
         )
+    await cluster.require_version()
     if mirror.source_keyspace not in names:
         return
     source = cluster.in_keyspace(names[mirror.source_keyspace])

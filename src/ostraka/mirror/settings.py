@@ -13,7 +13,6 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, NoteSettings
 from ostraka.mirror.clusters import Source, Target
 from ostraka.model.placement import OPTIONAL_SETTINGS
@@ -56,7 +55,7 @@ class SettingsCopier:
             self._warn(warnings)
             self._copied = copied
             text = json.dumps(copied, sort_keys=True)
-            if text != stored and Feature.MIRROR_SETTINGS.is_in(target.status.command_version):
+            if text != stored:
                 await target.send(NoteSettings(text))
 
     def _warn(self, warnings: list[str]) -> None:

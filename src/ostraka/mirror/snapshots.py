@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.etcd_file.contents import changes, lease_ttls
 from ostraka.backup.etcd_file.key_rows import read_pair, stored_pair, whole_revisions
-from ostraka.backup.etcd_file.own_buckets import OBJECTS, with_keyspace_permissions
+from ostraka.backup.etcd_file.own_buckets import with_keyspace_permissions
 from ostraka.backup.etcd_file.users import read_users
 from ostraka.client.backup import download_backup
 from ostraka.database.commands import KeyValue
@@ -62,9 +62,6 @@ class SourceSnapshot:
         if len(keys) <= MAX_LISTED_DELETIONS:
             return set()
         return keys.difference(pair.key for pair in self.pairs() if pair.mod_revision < self.compact_revision)
-
-    def has_objects(self) -> bool:
-        return any(self._file.rows(OBJECTS))
 
     def ttls(self) -> list[tuple[int, int]]:
         return lease_ttls(self._file)

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final
 
@@ -21,7 +20,7 @@ from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
 from ostraka.backup.complete.manifest import SavedDataNodes
 from ostraka.client import Client
-from ostraka.errors import NoSpace, OstrakaError
+from ostraka.errors import NoSpace
 
 DATA_NODES_TIMEOUT: Final = 60.0  # Seconds without a new data node, after which a restore does without the rest.
 SPACE_TIMEOUT: Final = 30.0  # Seconds without a move or a loaded key, after which a full node ends a restore.
@@ -29,12 +28,10 @@ SPACE_RETRY_INTERVAL: Final = 5.0  # Seconds between two attempts.
 
 
 def saved_data_nodes(client: Client) -> SavedDataNodes | UnsetType:
-    """The field of a manifest."""
-    with suppress(OstrakaError):  # An earlier release has no such list, and no backup may fail for it.
-        # Dead ones count: a disaster may have taken them a few backups before the members.
-        if count := sum(not (node.member or node.draining) for node in _list(client).nodes):
-            return SavedDataNodes(count)
-    return UNSET
+    """The field of a manifest. Raises OstrakaError."""
+    # Dead ones count: a disaster may have taken them a few backups before the members.
+    count = sum(not (node.member or node.draining) for node in _list(client).nodes)
+    return SavedDataNodes(count) if count else UNSET
 
 
 def is_lost(client: Client) -> bool:

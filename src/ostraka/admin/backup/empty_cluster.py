@@ -23,7 +23,6 @@ from ostraka.client.access import calls_of, wait_for
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.diagnosis import list_nodes
 from ostraka.client.waiting import ask_waiting
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import OPEN, Choice, Choose
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Target
@@ -81,14 +80,9 @@ def step_timeout(client: Client) -> float:
     return max(BOOTSTRAP_TIMEOUT, calls_of(client).timeout)
 
 
-def _await_version(client: Client) -> bool:
-    """Give a new cluster time to raise its command version. True if it can store a choice. Raises OstrakaError."""
-    deadline = time.monotonic() + BOOTSTRAP_TIMEOUT
-    while not Feature.FOUNDING_CHOICES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
-        if time.monotonic() >= deadline:  # It has a member of an earlier release.
-            return False
-        time.sleep(POLL_INTERVAL)
-    return True
+def _await_version(client: Client) -> None:
+    """Give a new cluster time to raise its command version. Raises OstrakaError."""
+    wait_for(client, Target(calls_of(client)).require_version(BOOTSTRAP_TIMEOUT))
 
 
 def _answers(client: Client) -> bool:
@@ -116,8 +110,8 @@ def choose(client: Client, choice: Choice) -> None:
 
 def note_automatic_restore(client: Client, source: int, description: str) -> None:
     """Store that no operator has ordered the restore that follows. Raises OstrakaError."""
-    if _await_version(client):
-        wait_for(client, Target(calls_of(client)).begin(Choose(Choice.AUTOMATIC, source, description)))
+    _await_version(client)
+    wait_for(client, Target(calls_of(client)).begin(Choose(Choice.AUTOMATIC, source, description)))
 
 
 def restore_newest(client: Client) -> str:

@@ -28,7 +28,6 @@ from ostraka.backup.etcd_file.contents import (
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.client import Client, Transaction
 from ostraka.client.access import another_client, calls_of, wait_for
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ClaimSharded, FailOver, Load, Loaded, MarkTtlLeases, Phase
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
@@ -41,7 +40,7 @@ CLOSED_CLUSTER_SCALE: Final = 8  # No client waits while the default keyspace is
 def load_keys(client: Client, target: Target, file: BboltFile, ttls: Iterable[tuple[int, int]]) -> Iterator[int]:
     """Send the leases, and the keys that a claimed mirror lacks. Yields the number of keys after each step."""
     wait_for(client, send_leases(target, list(ttls), []))
-    marked = ttl_leases(file) if Feature.TTL_LEASES.is_in(target.status.command_version) else []
+    marked = ttl_leases(file)
     for start in range(0, len(marked), BATCH_CHANGES):
         wait_for(client, target.send(MarkTtlLeases(marked[start : start + BATCH_CHANGES])))
     for pairs in batches(current_pairs(file), target, 1 if target.keyspace else CLOSED_CLUSTER_SCALE):
@@ -98,8 +97,9 @@ def _is_closed_for(client: Client, target: Target, source: int, reporter: Report
     """True if the keyspace waits for this snapshot, or for any. A missing keyspace is created closed."""
     try:
         exists = not target.keyspace or wait_for(client, target.exists())
-    except Refused:  # The cluster has no such mirrors yet, or the user may only write some keys.
+    except Refused:  # The user may only write some keys.
         return False
+    wait_for(client, target.in_keyspace("").require_version())
     if not exists:
         client.call(f"{KEYSPACES}/Create", etcd.KeyspaceCreateRequest(name=target.keyspace, sharded=True, mirror=True))
         reporter.warn(

@@ -15,16 +15,12 @@ from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.empty_cluster import begun_source, note_automatic_restore
 from ostraka.admin.backup.restoring import Restore
 from ostraka.admin.reporter import LOG, Reporter
-from ostraka.api import etcd
-from ostraka.api.services import MIRROR_STATUS
 from ostraka.api.waiting import INSTEAD
 from ostraka.backup.complete.lost import own_backups
 from ostraka.backup.complete.manifest import MANIFEST
-from ostraka.backup.complete.schedule import BackupJob, BackupRecord
+from ostraka.backup.complete.schedule import BackupJob
 from ostraka.backup.complete.survey import Survey
 from ostraka.client import Client
-from ostraka.database.features import Feature
-from ostraka.errors import NotExecuted, Refused
 from ostraka.files import WholeFile
 
 CHOICES_SUFFIX: Final = ".chosen"  # After the name of the `BackupRecord`. Each line has the number of a backup.
@@ -62,13 +58,5 @@ def _restore(client: Client, chosen: Backup, job: BackupJob, reporter: Reporter)
     if not job.is_ordered:
         note = "; ".join(filter(None, [description, chosen._warning.partition(INSTEAD)[0]]))
         note_automatic_restore(client, chosen._source, note)
-    record = Path(job.record)
-    if not Feature.BACKUP_SERIES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
-        # Later backups must descend from this one, or the next loss would find two branches.
-        BackupRecord(job.location, newest=chosen._name).write(record)
-    try:
-        Restore(client, chosen, reporter, replaces=True).run()
-    except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
-        record.unlink(missing_ok=True)
-        raise
+    Restore(client, chosen, reporter, replaces=True).run()
     return description

@@ -21,11 +21,10 @@ from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
 from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, allow_bootstrap, begun_source
-from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
+from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
-from ostraka.api.services import COPIER
 from ostraka.api.waiting import Consent
 from ostraka.backup import bucket_file
 from ostraka.backup.chains.merging import with_saved_settings
@@ -40,7 +39,6 @@ from ostraka.client.access import another_client, arguments_of, calls_of, wait_f
 from ostraka.database.access.auth import ROOT
 from ostraka.database.access.revocations import missing_roles
 from ostraka.database.access.users import Role, User, is_stored_key
-from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.database.mirror.steps import STILL_FENCED
@@ -133,7 +131,8 @@ class Restore:
     def run(self) -> None:
         """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
         source = self._source
-        status = wait_for(self._client, self._target.read_status())
+        wait_for(self._client, self._target.require_version())
+        status = self._target.status
         if status.phase == Phase.LOADING and status.source != source:
             raise Refused(
                 "this cluster has data of another backup or cluster: to finish an interrupted restore, repeat its "
@@ -189,8 +188,6 @@ class Restore:
                 self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=existing.name))
 
     def _begin_series(self) -> None:
-        if not Feature.BACKUP_SERIES.is_in(self._target.status.command_version):
-            return
         backup = self._backup
         continues = self._replaces or backup.cluster == cluster_of(self._client)
         last = (backup._last._name, backup._last._manifest) if continues and backup.series else None
@@ -232,9 +229,6 @@ class Restore:
         """Keep a keyspace stopped whose data has moved. Otherwise forgotten programs would write to it again."""
         if not fences:
             return
-        if not Feature.MIRROR_FENCES.is_in(self._target.status.command_version):
-            self._reporter.warn(f"the {part.title} loses its fence, since this cluster is not upgraded")
-            return
         for fence in fences:
             wait_for(self._client, target.set_fence(fence, True))
         self._reporter.warn(f"the {part.title} {STILL_FENCED}")
@@ -244,25 +238,18 @@ class Restore:
         part = with_saved_settings(part, file)
         groups = self._fitted(part, "groups", part.groups, group_capacity(part, self._parts, len(self._nodes())))
         request = etcd.KeyspaceCreateRequest(
-            name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits
+            name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits, mirror=True
         )
-        request.mirror = Feature.SHARDED_MIRRORS.is_in(self._target.status.command_version)
         self._call(f"{KEYSPACES}/Create", request)
         settings = dict(self._backup._manifest.settings_of(part.name))
         fences = settings.pop(FENCES_SETTING, [])
         for warning in wait_for(self._client, self._target.copy_settings(part.name, settings)):
             self._reporter.warn(warning)
-        if request.mirror:
-            self._closed.append(ClosedKeyspace(self._client, part.name))
-            load = partial(self._closed[-1].load, self._source, file, part.leases.items(), revision)
-            yield from load_with_moves(self._client, load)
-            self._raise_fences(part, self._closed[-1].target, fences)
-            return
-        self._reporter.warn(f"the keys of the {part.title} get new revisions, since this cluster is not upgraded")
-        self._raise_fences(part, self._target, fences)
-        with another_client(self._client, keyspace=part.name) as client:
-            calls_of(client).metadata = (*calls_of(client).metadata, (COPIER, "1"))
-            yield from put_keys(client, part.name, file, part.leases, revision, self._reporter)
+        closed = ClosedKeyspace(self._client, part.name)
+        self._closed.append(closed)
+        load = partial(closed.load, self._source, file, part.leases.items(), revision)
+        yield from load_with_moves(self._client, load)
+        self._raise_fences(part, closed.target, fences)
 
     def _load_bucket(self, part: Part, path: Path) -> Iterator[int]:
         settings, pairs = bucket_file.read(path)

@@ -10,24 +10,24 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import KEYSPACE, MIRROR_STATUS
+from ostraka.api.services import KEYSPACE
 from ostraka.cli.init.certificates import generation_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, write_file, write_folder
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
 from ostraka.client import Client
+from ostraka.client.access import calls_of, wait_for
 from ostraka.client.environment import ENDPOINTS_VARIABLE
 from ostraka.client.operations import prefix_end
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
-from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED
-from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
+from ostraka.mirror.clusters import Side
 
 _AUTH: Final = "/etcdserverpb.Auth/"
 PROBE_TIMEOUT: Final = 2.0  # Seconds for the response of a cluster that is being replaced.
-_NOT_UPGRADED: Final = "the cluster refuses revoked keys only when all its nodes are upgraded"
 
 
 def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], keyspace: str) -> None:
@@ -60,17 +60,14 @@ def _create(issuer: Issuer, directory: Path, client: Client, name: str) -> Issue
     """Add a user and its role, unless they exist. The keys of a former user with this name are revoked first."""
     if not client.call(f"{_AUTH}AuthStatus", etcd.AuthStatusRequest()).enabled:
         raise ConfigurationError("users are not enabled yet, so this one would have all rights: start all members")
-    status = _status(client)
+    status = _require_version(client)
     if status.phase in CLOSED and not status.has_own_users:
         raise Refused("this cluster copies its users: add the user at the source, and omit --prefix here")
     if name in _users(client):
         print(f"User {name} exists already, and keeps its permissions and keys. To end those, use --replace-key.")
     else:
-        if Feature.REVOKED_KEYS.is_in(status.command_version):
-            issuer = _next_generation(issuer, directory, name)
-            _publish(client, issuer, name)
-        else:
-            print(f"The keys of a former user {name} work again: {_NOT_UPGRADED}.")
+        issuer = _next_generation(issuer, directory, name)
+        _publish(client, issuer, name)
         client.call(f"{_AUTH}UserAdd", etcd.AuthUserAddRequest(name=name, options={"no_password": True}))
     if name in _roles(client):
         print(f"Role {name} exists already, and keeps its permissions.")
@@ -93,10 +90,7 @@ def rotate(issuer: Issuer, directory: Path, name: str) -> None:
         require_new(directory / name)
     with connect(directory) as client:
         issuer = with_revocations(issuer, directory, client)
-        if not Feature.KEY_ROTATION.is_in(_status(client).command_version):  # An older node would revoke the others.
-            raise NotExecuted(
-                "a rotation needs an upgraded cluster: upgrade it, or use --replace-key; nothing was done"
-            )
+        _require_version(client)
         if name not in _users(client):
             raise ConfigurationError(f"there is no user {name}: check the name; nothing was done")
         issuer = _next_generation(issuer, directory, name, revokes=False)
@@ -170,9 +164,7 @@ def _enforce(issuer: Issuer, directory: Path, name: str) -> None:
     """Give the cluster a revocation that the folders have already."""
     try:
         with connect(directory) as client:  # With root's new key, if it has one.
-            version = _status(client).command_version
-            if not Feature.REVOKED_KEYS.is_in(version):
-                raise NotExecuted(_NOT_UPGRADED)
+            _require_version(client)
             _publish(client, issuer, name)
     except OstrakaError as error:
         raise OutcomeUnknown(
@@ -180,10 +172,6 @@ def _enforce(issuer: Issuer, directory: Path, name: str) -> None:
             f"them, so repeat the command: {error}"
         ) from error
     print(f"The old keys of {name} are revoked.")
-    if not Feature.KEY_ROTATION.is_in(version):
-        print(
-            f"Their tokens still work, since the cluster is not upgraded: end them with `ostraka user passwd {name}`."
-        )
 
 
 def with_revocations(issuer: Issuer, directory: Path, client: Client) -> Issuer:
@@ -235,8 +223,11 @@ def _publish(client: Client, issuer: Issuer, *names: str) -> None:
                 raise
 
 
-def _status(client: Client) -> Any:
-    return client.call(MIRROR_STATUS, etcd.MirrorStatusRequest())
+def _require_version(client: Client) -> Any:
+    """Return the `MirrorStatus` of a cluster that enforces revocations. Raises OstrakaError."""
+    cluster = Side(calls_of(client))
+    wait_for(client, cluster.require_version())
+    return cluster.status
 
 
 def _users(client: Client) -> Sequence[str]:

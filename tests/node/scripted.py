@@ -162,9 +162,6 @@ class ManualNetwork:
     def round_trip_times(self) -> dict[int, float]:
         return {}
 
-    def reporting_peers(self) -> set[int]:
-        return set()
-
     def bulk_bytes_from(self, peer: int) -> int:
         return 0
 

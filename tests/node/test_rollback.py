@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.raft.messages import AnnounceLogRecovery
 from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members, Request
@@ -180,13 +179,3 @@ def test_a_message_that_waits_for_a_save_names_that_save():
     cluster.step_until(lambda: answers)  # The acknowledgement is the follower's only message about the lost record.
     node = cluster.start_from(follower, copy)
     cluster.until(lambda: has_recovered(node))
-
-
-def test_members_of_older_versions_are_heard_and_never_told():
-    cluster = InspectedCluster()
-    sent = []
-    host = cluster.nodes[1].host
-    cluster.frames.observe = lambda sender, to, frame: sent.append(frame)
-    before = len(host.groups[DEFAULT_GROUP].inbox)
-    host.links.received(2, wire.encode_message(DEFAULT_GROUP, AnnounceLogRecovery(1)))
-    assert len(host.groups[DEFAULT_GROUP].inbox) == before + 1 and not sent

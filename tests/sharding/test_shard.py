@@ -303,7 +303,7 @@ def test_a_page_has_one_key_more_than_its_limit(shard):
     assert shard.read(ReadAt(c.Range(b"a", b"d", count_only=True), 5)).count == 3
 
 
-def test_older_nodes_get_pages_in_the_format_that_they_know(shard):
+def test_pages_keep_the_format_that_other_nodes_know(shard):
     commit(shard, 5, "abcd")
     for fields in ({}, {"count_only": True}, {"sort_order": SortOrder.DESCEND}):
         sent = msgspec.to_builtins(shard.read(ReadAt(c.Range(b"a", b"e", limit=1, **fields), 5)))

@@ -151,9 +151,7 @@ def _tell_two_stories(cluster: SimulatedCluster, byzantine: NodeId, victims: Seq
         entry = replace(message.entry, batches=tuple(batches))
         proposal = statement(Kind.PRE_PREPARE, message.view, entry.index, digest_of(entry))
         seals = tuple([(byzantine, signed(byzantine, seal_of(batch))) for batch in batches])
-        return (
-            wire.encode_message(decoded.group, PrePrepare(message.view, entry, seals, signed(byzantine, proposal))),
-        )
+        return (wire.encode_in_place_of(decoded, PrePrepare(message.view, entry, seals, signed(byzantine, proposal))),)
 
     cluster.world.network.add_rewrite(rewrite)
 

@@ -101,7 +101,7 @@ async def read_uncounted(calls: Calls, query: Get) -> RangeResult:
 
 
 async def count_items(client: AsyncClient, prefix: bytes, revision: int) -> int:
-    """The number of items with this prefix. For etcd and older releases, it reads all their keys."""
+    """The number of items with this prefix. For etcd, it reads all their keys."""
     start, end = prefix + b"0", prefix + b":"  # ":" follows the digits.
     query = Get(start, end, revision=revision, count_only=True).message()
     response = await client._calls.unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))

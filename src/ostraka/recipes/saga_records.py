@@ -24,7 +24,7 @@ CANCELLED: Final = "the run was cancelled"
 
 _NOT_WAITING: Final[dict[str, Any]] = {"error": "", "error_traceback": "", "is_waiting": False, "needs_retry": False}
 _FENCE: Final = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
-"""Tagged data of a class that no program has. So release 77ad1288 leaves the run alone: see decision 0045."""
+"""In the stored runs of releases 0.4.0 to 0.12.0, this takes the place of the tagged data. It is only read."""
 _FENCED_DATA: Final = "/"  # The name of the real tagged data beside the fence.
 
 
@@ -68,9 +68,6 @@ class Progress(msgspec.Struct):
 
 def encode(progress: Progress) -> bytes:
     """The JSON of a record."""
-    if not progress.is_finished and (progress.steps or progress.failure == CANCELLED):
-        tagged = {name or _FENCED_DATA: value for name, value in progress.tagged.items()}
-        progress = replace(progress, tagged=tagged | {DATA: _FENCE})
     return msgspec.json.encode(progress)
 
 

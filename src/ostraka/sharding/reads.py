@@ -31,7 +31,6 @@ from ostraka.sharding.commands import (
     CLOSED,
     Forgotten,
     FoundAt,
-    FoundBackwards,
     FoundKeys,
     FoundPacked,
     HeldRanges,
@@ -275,8 +274,6 @@ class PageFetcher:
                 pause = min(2 * pause, MAX_MOVE_PAUSE)
                 self._snapshot = yield from fresh_snapshot(ledger)
                 yield GroupReadIndex(group)
-            elif backwards and query.range_end and not isinstance(page, FoundBackwards):
-                listing.read_forwards()
             else:
                 self._was_full = bool(page.next)
                 bound = page.next or (b"" if keys == wanted else keys.start if backwards else keys.end)

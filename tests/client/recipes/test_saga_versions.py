@@ -1,8 +1,5 @@
 """Two versions of a program work on the same runs, and the values of a run return as they were."""
 
-import os
-import subprocess
-import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -21,7 +18,6 @@ from ostraka.recipes.saga_records import DATA, Progress, decode, encode
 from ostraka.recipes.saga_values import RecordValues
 from tests.client.workers import clock as clock
 from tests.client.workers import member as member
-from tests.releases import check_out, needs_history
 
 from .recipe_steps import saga_of
 
@@ -95,39 +91,14 @@ def test_a_run_waits_until_its_result_fits_and_all_attempts_see_the_same_default
     assert [version(("id", UUID, field(default_factory=uuid4))).run(client, "1")["pay"].id] * 2 == seen
 
 
-OLD_WORKER = """
-import sys
-from ostraka.client import Client
-from ostraka.recipes import Saga
-
-saga = Saga("trip")
-
-@saga.step
-def pay(step):
-    step.sleep_after(step.data or 0)
-
-with Client(sys.argv[1]) as client:
-    saga.start(client, "old")
-    try:
-        saga.resume(client)
-    except ExceptionGroup as group:
-        assert "upgrade this program" in str(group.exceptions[0])
-    saga.start(client, "started")
-    assert [run.state for run in saga.runs(client)] == ["done", "running", "done", "running"]
-    assert saga.run(client, "finished")["invoice"] == "sent"
-"""
-
-
-@pytest.mark.medium
-@needs_history
-@pytest.mark.real("a process of the last release")
-def test_a_worker_of_the_last_release_leaves_new_runs_alone(client, tmp_path):
-    saga = saga_of(pay, invoice)
-    saga.run(client, "finished")
-    saga.start(client, "new")
-    environment = os.environ | {"PYTHONPATH": str(check_out("77ad1288", tmp_path, "src") / "src")}
-    subprocess.run([sys.executable, "-c", OLD_WORKER, *client.endpoints], env=environment, check=True)
-    assert saga.resume(client) == ["new", "started"] and saga.run(client, "new")["invoice"] == "sent"
+@pytest.mark.parametrize("tagged", [{}, {DATA: b"data", "pay": b"result"}])
+def test_the_fence_in_a_stored_run_is_not_taken_for_its_data(tagged):
+    """Releases 0.4.0 to 0.12.0 store it in each unfinished run."""
+    fenced = {name or "/": value for name, value in tagged.items()}
+    fenced[DATA] = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
+    run = Progress(steps=["pay"], tagged=tagged)
+    assert decode(msgspec.json.encode(msgspec.structs.replace(run, tagged=fenced))) == run
+    assert msgspec.json.decode(encode(run), type=Progress) == run
 
 
 def values(annotation):

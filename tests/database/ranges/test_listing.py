@@ -34,7 +34,7 @@ def expected_response(pairs, query):
 
 
 @pytest.mark.parametrize("counting", [Counting.FIRST, Counting.LAST])
-def test_random_queries_also_with_pages_from_older_nodes(counting):
+def test_random_queries_with_packed_and_decoded_pages(counting):
     rng, table, states = Random(0), MemoryStore(lambda callback: None).table(b"g"), {}
     for revision in range(2, NEWEST + 1):
         mvcc.put(table, Put(key := rng.choice(KEYS), rng.choice(KEYS)), revision, 0)
@@ -48,9 +48,8 @@ def test_random_queries_also_with_pages_from_older_nodes(counting):
         query = Range(rng.choice(KEYS[:25]), end, rng.randrange(6), revision, *order, *options)
         listing = Listing(query, NEWEST, counting, packs=True)
         while not listing.is_complete:
-            if is_older := rng.random() < 0.2:
-                listing.read_forwards()
             reader = PageReader(table, NEWEST, max_rows=rng.choice([1, 3, 1000]))
-            listing.add(reader.read(listing.unread, revision, listing.backwards, listing.packs and not is_older))
+            packs = listing.packs and rng.random() < 0.8
+            listing.add(reader.read(listing.unread, revision, listing.backwards, packs))
         list(listing.pack(PACKER.header(NEWEST)))
         assert listing.response == expected_response(states[revision], query), query

@@ -9,11 +9,10 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
 from ostraka import __version__
 from ostraka.api.findings import find
-from ostraka.api.monitoring import Finding, Health
+from ostraka.api.monitoring import Finding
 from ostraka.cli.__main__ import main
 from ostraka.client import diagnosis
 from ostraka.errors import NotSupported
@@ -136,11 +135,6 @@ def test_members_of_different_versions_are_reported(
     code, shown = said(capsys, *cluster.endpoints)
     assert code == 1 and f"the nodes run ostraka {__version__} and ostraka 99.9" in shown, shown
     assert "upgrade the older nodes" in shown
-    listed, earlier = diagnosis.list_nodes, Health(has_leader=True)
-    monkeypatch.setattr(
-        diagnosis, "list_nodes", lambda client: [replace(each, health=earlier) for each in listed(client)]
-    )
-    assert "and ostraka 99.9" in said(capsys, cluster.endpoints[1])[1], "an earlier release lists no versions"
 
 
 def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -18,7 +18,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import Client
-from ostraka.errors import NotSupported
+from ostraka.errors import TlsError
 from ostraka.harness.cluster import HOST, Cluster, MemberProcess, _reserve, free_ports
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.certificates import Authority
@@ -90,7 +90,7 @@ def test_replies_name_the_members_that_confirmed_them(start, tmp_path: Path) -> 
     with gateway(cluster, f"--cert-file={cert}", f"--key-file={key}") as endpoint:
         with Client([endpoint], ca_cert=ca.ca_file) as client:
             assert client.put("k", "v").revision
-        with Client([endpoint]) as client, pytest.raises(NotSupported, match="this port requires TLS"):
+        with Client([endpoint]) as client, pytest.raises(TlsError, match="this port requires TLS"):
             client.put("k", "v")
 
 

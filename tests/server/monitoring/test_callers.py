@@ -8,6 +8,7 @@ from ostraka.api.monitoring import CALLERS, CAP, Callers, Usage
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import catalog
 from ostraka.database.commands import ClusterVersion, InitialMembers, ReadStatus
+from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.monitoring.callers import FINDING_TIME
 from ostraka.server.monitoring.changes import Changes
@@ -139,6 +140,8 @@ def test_the_flag_sets_the_threshold(flag):
     config, warnings = configure([flag, "2s"], {})
     assert World(slow_call_time=config.slow_call_time).member.slow_call_time == 2 * SECOND and not warnings
     assert configure([flag, "0"], {})[0].slow_call_time == configure([], {})[0].slow_call_time
+    with pytest.raises(ConfigurationError, match=flag):
+        configure([flag, "300"], {})
 
 
 def set_cap(world, kind, name, percent):

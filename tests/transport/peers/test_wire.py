@@ -67,8 +67,10 @@ def test_invalid_frames_raise_a_decode_error(data: bytes) -> None:
         wire.decode_frame(data)
 
 
-def test_a_hello_of_an_older_version_can_be_decoded() -> None:
-    assert wire.decode_hello(bytes.fromhex("99a76f737472616b610101ccc102ccd2a47261667400a0")) == HELLO
+def test_the_hello_of_the_oldest_release_is_refused_with_the_next_step() -> None:
+    hello = wire.decode_hello(bytes.fromhex("99a76f737472616b610101ccc102ccd2a47261667400a0"))
+    mine = msgspec.structs.replace(HELLO, oldest=wire.OLDEST_VERSION, newest=wire.VERSION, member=1)
+    assert hello == HELLO and "stop all nodes, upgrade all" in wire.find_mismatch(hello, mine)
 
 
 def test_a_hello_that_does_not_match_is_refused_with_the_reason() -> None:
@@ -90,12 +92,3 @@ def test_each_field_of_a_message_arrives_in_its_place(earlier) -> None:
     assert wire.decode_frame(plain) == wire.ConsensusMessage(1, ping, 9, 2, 3, 4, 0, (), era, 8, earlier)
     addressed = wire.encode_for_replicas(1, Ping(5), (9, 2, 3, 4), 11, (12,), era, 8, earlier)
     assert wire.decode_frame(addressed) == wire.ReplicaMessage(1, ping, 9, 2, 3, 4, 11, (12,), era, 8, earlier)
-
-
-def test_a_message_of_an_older_version_can_be_decoded() -> None:
-    assert wire.decode_frame(bytes.fromhex("930101920705")) == wire.decode_frame(wire.encode_message(1, Ping(5)))
-
-
-def test_the_hello_of_a_release_promises_no_redial() -> None:
-    hello = wire.decode_hello(bytes.fromhex("9ca76f737472616b610101ccc102ccd2a47261667400a000c2c2"))
-    assert (hello, hello.redials) == (HELLO, False)

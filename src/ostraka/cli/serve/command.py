@@ -175,7 +175,9 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         checks = CorruptionChecks(config.corruption_checks.at_start)
         config = msgspec.structs.replace(config, backups=BackupSettings(), corruption_checks=checks)
     check(config)
-    config = msgspec.structs.replace(config, slow_call_time=_slow_call_time(settings, config.slow_call_time, warnings))
+    names = ("warning-unary-request-duration", "experimental-warning-unary-request-duration")
+    if slow_call_time := _duration(settings, names, 0):  # As in etcd, 0 means the default.
+        config = msgspec.structs.replace(config, slow_call_time=slow_call_time)
     _add_warnings(config, text, warnings)
     _add_log_warnings(config, settings, warnings)
     return config
@@ -449,15 +451,6 @@ def _number(settings: Mapping[str, Setting], name: str, default: int, minimum: i
 def _duration(settings: Mapping[str, Setting], names: Sequence[str], default: Duration) -> Duration:
     """The duration under the first of these names that is set."""
     return next((duration(settings[name]) for name in names if name in settings), default)
-
-
-def _slow_call_time(settings: Mapping[str, Setting], default: Duration, warnings: list[str]) -> Duration:
-    """As in etcd, 0 means the default. So does a text that can't be parsed, with which earlier releases started."""
-    name = "warning-unary-request-duration"
-    with suppress(ConfigurationError):
-        return _duration(settings, (name, f"experimental-{name}"), default) or default
-    warnings.append(f"--{name} is ignored: give a number with its unit, such as 300ms")
-    return default
 
 
 def _one_of(settings: Mapping[str, Setting], name: str, choices: tuple[str, ...], default: str) -> str:

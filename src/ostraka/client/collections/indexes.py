@@ -316,7 +316,6 @@ class Indexes(IndexEntries):
         index = (await self.schema(t)).indexes.get(declared.name)
         await self.check_forms(t, declared.fields)
         if index is None:
-            t._set(self._forms_key, b"{}")  # Clients of 0.4.0 keep checksums of serializers here, which are now stale.
             await self._store(t, declared.name, index := declared)
         progress = self._progress_key(index)
         rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))

@@ -79,7 +79,7 @@ class Routing:
 
     def _answered(self, endpoint: Endpoint, outcome: Outcome) -> None:
         self.forget(endpoint)
-        if outcome.status == Status.OK:  # Older nodes and proxies don't have the method.
+        if outcome.status == Status.OK:  # etcd and proxies don't have the method.
             response = etcd.LocalKeysResponse.FromString(outcome.body)
             self._bounds[endpoint] = list(response.reads), list(response.writes)
 

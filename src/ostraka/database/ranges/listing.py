@@ -85,16 +85,13 @@ class Listing:
         else:
             self.unread, self.backwards = query, wants_last_keys(query)
 
-    def read_forwards(self) -> None:
-        """Read all remaining keys and sort them, since an older node can't read backwards."""
-        self.backwards = False
-
     def _collect(self, page: Page, keys_left: int) -> None:
         """Keep the keys of a page that may be in the result. `room`: the number of keys up to the limit."""
         if self.packs:
             self.found += page.count
             if keys_left > 0 and page.count:
-                self._packed.append(page.packed or pack_more_keys(page.pairs[:keys_left]))  # Older nodes don't pack.
+                # A data group's fast path for a single key does not pack it.
+                self._packed.append(page.packed or pack_more_keys(page.pairs[:keys_left]))
                 self.size += len(self._packed[-1]) + mvcc.PAIR_BYTES * min(page.count, keys_left)
             return
         pairs = page.pairs[: keys_left + 1]

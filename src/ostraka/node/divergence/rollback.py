@@ -64,8 +64,6 @@ class RollbackDetector:
         if report is not None and report.life == message.life:
             if message.durable > report.durable:
                 report.durable = message.durable
-        elif not message.life:
-            pass  # The sender has an older version of Ostraka.
         elif report is None or (message.generation, message.began) >= (report.generation, report.durable):
             self.reports[sender] = RollbackReport(DEFAULT_GROUP, message.life, message.generation, message.durable)
         else:

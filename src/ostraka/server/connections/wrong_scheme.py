@@ -23,17 +23,14 @@ class Only(Enum):
 class RefusingRouter(Router):
     """A router without methods: every gRPC call fails with an error that has the reason.
 
-    The status is UNAVAILABLE, which etcd's clients also get if etcd closes the connection instead. But a client
-    without TLS gets UNIMPLEMENTED, as from earlier releases: programs catch that error, and no retry would help.
+    The status is UNAVAILABLE, which etcd's clients also get if etcd closes the connection instead.
     """
 
     def __init__(self, reason: str, error: type[NotExecuted] = TlsError) -> None:
         """`error`: the error that Ostraka's client raises."""
         super().__init__()
-        self._status: Final = Status.UNIMPLEMENTED if reason == TLS_REQUIRED else Status.UNAVAILABLE
-        if self._status == Status.UNAVAILABLE:
-            self.fields.append((b"ostraka-error", error.__name__.encode()))
+        self.fields.append((b"ostraka-error", error.__name__.encode()))
         self._reason: Final = reason
 
     def explain(self, path: str) -> tuple[Status, str]:
-        return self._status, self._reason
+        return Status.UNAVAILABLE, self._reason

@@ -5,7 +5,7 @@ Evidence: tests/simulation/faults/test_sustained_faults.py. Reasons: docs/decisi
 
 A node whose delay lasts asks its peers whether they are much faster. It is degraded only if its groups have quorums of
 such peers. Their regular reports would not do: when all disks hang at once, each peer's last report still looks well.
-Nodes of earlier releases don't answer, so they never count as faster. The safety of the data depends on none of this.
+The safety of the data depends on none of this.
 """
 
 from __future__ import annotations

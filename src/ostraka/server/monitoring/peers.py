@@ -69,7 +69,7 @@ class Peers:
 
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""
-        network, connected, reporting = self._network, self._member.host.connected, self._network.reporting_peers()
+        network, connected = self._network, self._member.host.connected
         peers = [node for node in nodes if node != self._member.id and (network.members.get(node) or node in connected)]
         before, self._received = self._received, {peer: network.traffic[peer].received_bytes for peer in peers}
         for peer in before.keys() - self._received.keys():
@@ -79,7 +79,7 @@ class Peers:
             if node != self._member.id and node not in self._received:  # A report can arrive after a node's removal.
                 record.forget_current()
         for peer in peers:
-            is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
+            is_heard = peer in connected and self._received[peer] != before.get(peer)
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
         self._paused = [peer for peer in peers if peer in connected and self._silent[peer] >= PAUSE_TICKS]
         heard = {peer: not ticks for peer, ticks in self._silent.items() if not 0 < ticks < MAX_SILENT_TICKS}
@@ -105,7 +105,7 @@ class Peers:
 
     def send_to(self, nodes: set[NodeId], report: Report) -> None:
         """Send a question or an answer."""
-        for peer in sorted(nodes & self._network.reporting_peers()):
+        for peer in sorted(nodes & self._member.host.connected):
             self._network.send(peer, _frame(report))
 
     def send(self, news: Report) -> None:
@@ -119,7 +119,7 @@ class Peers:
         usual = _frame(replace(news, findings=None))
         brief = _frame(Report(health, details=news.details, findings=news.findings))
         before, self._losses = self._losses, {}
-        for peer in sorted(network.reporting_peers()):
+        for peer in sorted(member.host.connected):
             if peer not in members:
                 network.send(peer, brief)
                 continue

@@ -272,9 +272,7 @@ def refuse(call: Call, stats: MethodStats, refusal: Refusal, detail: str = "", e
     `error`: the name of a class in `ostraka.errors`, for the trailer `ostraka-error`.
     """
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
-    if refusal[1].startswith(NOT_EXECUTED):  # Clients of earlier releases don't know this text.
-        error = error or NotExecuted.__name__
-    elif refusal == STALLED and not error:
+    if refusal == STALLED and not error:
         detail, error = f"nothing was done: {STALL_REASON}", NotExecuted.__name__
     elif refusal == DEPARTING:
         detail, error = f"nothing was done: {DEPARTURE_REASON}", NotExecuted.__name__

@@ -27,7 +27,7 @@ class FoundAt(Reply, frozen=True, tag=77):
 
 
 class FoundBackwards(FoundAt, frozen=True, tag=99):
-    """The result of a `ReadAt` backwards: the unread part ends at `next`. Older nodes would refuse an extra field."""
+    """The result of a `ReadAt` backwards: the unread part ends at `next`."""
 
 
 class FoundPacked(FoundAt, frozen=True, tag=98):
@@ -45,8 +45,8 @@ class ReadAt(msgspec.Struct, Query[FoundAt | FoundBackwards | FoundPacked | NotM
 
     query: Range
     timestamp: Timestamp
-    backwards: bool = False  # Begin with the last key. Nodes before version 13 ignore it.
-    packs: bool = False  # Answer with `FoundPacked`. They ignore this, too.
+    backwards: bool = False  # Begin with the last key.
+    packs: bool = False  # Answer with `FoundPacked`.
     item_depth: int = 0  # See `key_counts.is_counted`. It needs version 13.
     outcomes: tuple[tuple[TxnId, GroupOutcome], ...] = ()  # Show these commits' intents, too. A replica may ignore it.
     max_rows: int = 0  # End the page earlier than usual. Nodes before version 15 ignore it.

@@ -409,9 +409,6 @@ class Endpoint:
         for other in [endpoint for endpoint in self.handshakes if endpoint.id == peer]:
             self._network.repeat_handshake(self, other)
 
-    def reporting_peers(self) -> set[NodeId]:
-        return self.linked
-
     def round_trip_times(self) -> dict[NodeId, float]:
         return {}
 

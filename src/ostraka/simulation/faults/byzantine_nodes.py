@@ -100,7 +100,7 @@ class Lies(Fault):
                 return (frame,)
             lies = self.replacements(abs(sender), to, message)
             world.counts["a lie"] += 1
-            return [wire.encode_message(decoded.group, lie) for lie in lies]
+            return [wire.encode_in_place_of(decoded, lie) for lie in lies]
 
         world.network.add_rewrite(rewrite)
 

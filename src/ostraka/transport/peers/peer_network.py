@@ -40,9 +40,6 @@ class PeerNetwork(Network, Protocol):
     def traffic(self) -> Mapping[NodeId, PeerTraffic]:
         """The counters of any peer."""
 
-    def reporting_peers(self) -> set[NodeId]:
-        """The connected nodes that know `wire.Report`."""
-
     def round_trip_times(self) -> dict[NodeId, float]:
         """The round-trip time to each connected member in seconds, if it can be measured."""
 

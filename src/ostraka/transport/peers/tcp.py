@@ -172,10 +172,6 @@ class TcpNetwork:
             if link.peer == peer:
                 link.close()
 
-    def reporting_peers(self) -> set[NodeId]:
-        """The connected nodes that know `wire.Report`. It came with the same release as `Hello.redials`."""
-        return {link.peer for link in self._links.values() if link.channel == Channel.CONSENSUS and link.peer_redials}
-
     def open_tunnel(
         self,
         node: NodeId,
@@ -429,7 +425,7 @@ class TcpNetwork:
         if link.channel != Channel.CONSENSUS or self.receiver is None:
             return
         peer, url = link.peer, self.members.get(link.peer)
-        if url and link.peer_redials and not link.is_closed_here and peer not in self.redials:
+        if url and not link.is_closed_here and peer not in self.redials:
             # The report waits, because a follower gives up its forwarded requests if the link is merely broken.
             self._unreported[peer] = self.loop.call_later(MAX_REPORT_DELAY, self._report_down, peer)
             self.redials[peer] = self.loop.create_task(self._redial(peer, self._upgraded(url) if link.has_tls else url))

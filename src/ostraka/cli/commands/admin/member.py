@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -28,7 +27,7 @@ from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster
 from ostraka.database.commands import ClusterDescription
-from ostraka.errors import ConfigurationError, NotSupported, OstrakaError, OutcomeUnknown
+from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
@@ -220,9 +219,7 @@ def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind
 
 
 def _nodes(client: Client, timeout: float) -> Sequence[Any]:
-    with suppress(NotSupported):  # Early releases have only members.
-        return list(call_when_ready(client, _LIST_NODES, etcd.NodeListRequest(), timeout).nodes)
-    return client.members()
+    return list(call_when_ready(client, _LIST_NODES, etcd.NodeListRequest(), timeout).nodes)
 
 
 def _change_one(

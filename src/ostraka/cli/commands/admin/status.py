@@ -24,7 +24,7 @@ from ostraka.text import printable
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
 _COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "build")
-# etcd and older members send none of these.
+# etcd sends none of these.
 _TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION, "held_command_version": HELD_VERSION}
 
 

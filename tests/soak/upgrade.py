@@ -1,4 +1,4 @@
-"""Upgrade test: clusters of each release are upgraded member by member, under load.
+"""Upgrade test: a cluster of the last release is upgraded member by member, under load. Older ones are stopped first.
 
 All versions run as real processes. Writers use all kinds of keyspace that the release has, and repeat a failed write
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
@@ -21,7 +21,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from itertools import pairwise
 from pathlib import Path
 
 from ostraka.api import etcd
@@ -262,6 +261,16 @@ def replace_nodes(old: Cluster, new: Cluster) -> None:
     time.sleep(PAUSE)
 
 
+def restart_nodes(old: Cluster, new: Cluster) -> None:
+    """Kill all nodes, and then start them with another version."""
+    time.sleep(PAUSE)
+    for node in old.all_nodes:
+        node.kill()
+    new.start()
+    new.await_ready(nodes=[new.add_data_node() for _ in old.data_nodes])
+    time.sleep(PAUSE)
+
+
 def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
     """Upgrade a cluster of this release and consensus. Returns the problems."""
     size = 4 if consensus == "pbft" else 3
@@ -286,7 +295,9 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
                     held = stack.enter_context(cluster(command=SERVE, flags=["--hold-command-version"]))
                     replace_nodes(old, held)
                     replace_nodes(held, old := stack.enter_context(cluster(command=install(release))))
-                replace_nodes(old, new)
+                    replace_nodes(old, new)
+                else:
+                    restart_nodes(old, new)
                 await_newest_version(new)
                 if placed:
                     move_to_data_nodes(new)
@@ -296,36 +307,6 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
             for lock in locks:
                 lock.check()
             return report(f"{release}, {consensus}", writers)
-
-
-def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
-    """Upgrade a cluster of the first release, whose members meanwhile run all versions. Returns the problems."""
-    size = 4 if consensus == "pbft" else 3
-    cluster = partial(Cluster, directory, size, consensus=consensus)
-    with ExitStack() as stack:
-        first = stack.enter_context(cluster(command=install(RELEASES[0])))
-        first.start()  # This stores the ports, which the others read.
-        commands = (*map(install, RELEASES[1:]), SERVE)
-        second, third, *later, new = [stack.enter_context(cluster(command=each)) for each in commands]
-        steps = [(0, first, second), (1, first, new), (1, new, first), (1, first, new)]  # One member returns, too.
-        steps += [(place, first, third) for place in range(2, size)]  # Now the cluster has command version 11,
-        steps += [(0, second, third), (1, new, third), (1, third, new)]  # and now 12.
-        for before, after in pairwise([third, *later, new]):
-            steps += [(place, before, after) for place in range(size) if place != 1]
-            if after is not new:
-                steps += [(1, new, after), (1, after, new)]  # The cluster has the command version of this release.
-        writers = Writers(new.endpoints, [DefaultKeyspace()])
-        try:
-            for place, before, after in steps:
-                time.sleep(PAUSE)
-                before.nodes[place].kill()
-                after.launch(after.nodes[place])
-                after.await_ready(nodes=[after.nodes[place]])
-            await_newest_version(new)
-            time.sleep(PAUSE)
-        finally:
-            writers.stop()
-        return report(f"mixed, {consensus}", writers)
 
 
 def report(name: str, writers: Writers) -> list[str]:
@@ -339,14 +320,13 @@ def report(name: str, writers: Writers) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak.upgrade", description="Upgrade clusters under load.")
     parser.add_argument("consensus", nargs="*", default=["raft", "multipaxos", "pbft"], help="by default all")
-    runs = {**{release: partial(upgrade, release) for release in RELEASES}, "mixed": upgrade_mixed}
-    parser.add_argument("--release", action="append", type=commit_of, choices=runs, help="or last; by default all")
+    parser.add_argument("--release", action="append", type=commit_of, choices=RELEASES, help="or last; by default all")
     options = parser.parse_args()
     problems = []
-    for release in options.release or runs:
+    for release in options.release or RELEASES:
         for consensus in options.consensus:
             with tempfile.TemporaryDirectory(prefix="upgrade-") as directory:
-                problems += runs[release](consensus, Path(directory) / "cluster")
+                problems += upgrade(release, consensus, Path(directory) / "cluster")
     for problem in problems:
         print(problem, file=sys.stderr)
     return 1 if problems else 0

@@ -58,7 +58,7 @@ _DAMAGE: Final = sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE
 _UNREADABLE: Final = sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB
 _FAILED_READS: Final = sqlite3.SQLITE_IOERR_READ, 8458  # The latter is SQLITE_IOERR_CORRUPTFS, since 3.34.
 _WRITE_VERSION_OFFSET: Final = 18
-_decode_node: Final = msgspec.msgpack.Decoder(tuple[int, int, list[bytes], list[bytes | Ref]]).decode
+_decode_node: Final = msgspec.msgpack.Decoder(tuple[int, int, tuple[bytes, ...], tuple[bytes | Ref, ...]]).decode
 
 
 class Head(msgspec.Struct, array_like=True, frozen=True):
@@ -118,7 +118,7 @@ def decode_head(path: Path, record: object) -> Head | None:
     return msgspec.convert(fields, Head)
 
 
-def decode_leaf(number: int, record: bytes) -> tuple[Ref, list[bytes]] | None:
+def decode_leaf(number: int, record: bytes) -> tuple[Ref, tuple[bytes, ...]] | None:
     """A reference to the record with this id, and its keys; None unless it is a whole leaf."""
     if (content := content_of(record)) is not None:
         with suppress(msgspec.ValidationError):  # It is no node.

@@ -11,7 +11,7 @@ Evidence: tests/storage/test_sqlite_store.py.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
@@ -44,8 +44,8 @@ class Node(msgspec.Struct, frozen=True, gc=False):
     height: int  # 0 for a leaf.
     length: int  # Approximate bytes of the encoded node.
     size: int  # Bytes of the keys and values of all rows below it.
-    keys: list[bytes]
-    values: list[Any]
+    keys: tuple[bytes, ...]  # Python's collector stops visiting such tuples, but would visit all cached lists.
+    values: tuple[Any, ...]
 
 
 Child = Node | Ref
@@ -55,7 +55,7 @@ Load = Callable[[Child], Node]
 _Entries = list[tuple[bytes, Node]]
 """The nodes that replace a child, with their lower bounds. The first keeps the bound of that child."""
 
-EMPTY: Final = Node(0, 0, 0, [], [])
+EMPTY: Final = Node(0, 0, 0, (), ())
 
 
 def find(load: Load, root: Child, key: bytes) -> bytes | None:
@@ -68,7 +68,7 @@ def find(load: Load, root: Child, key: bytes) -> bytes | None:
 
 def slices(
     load: Load, child: Child, start: bytes, stop: bytes, reverse: bool
-) -> Iterator[tuple[list[bytes], list[bytes]]]:
+) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
     """The keys and the values with start ≤ key < stop, one leaf at a time."""
     node, step = load(child), -1 if reverse else 1
     end = bisect_left(node.keys, stop)
@@ -97,7 +97,7 @@ def saved(child: Child, save: Callable[[Node], Ref]) -> Ref:
         return child
     if child.height:
         refs = [below if isinstance(below, Ref) else saved(below, save) for below in child.values]
-        child = msgspec.structs.replace(child, values=refs)
+        child = msgspec.structs.replace(child, values=tuple(refs))
     return save(child)
 
 
@@ -129,25 +129,23 @@ class Edit:
                 replacements[at] = self._write(node.values[at], changed[first:end], batch)
                 first = end
             return self._replace_children(node, replacements)
-        keys, values = node.keys.copy(), node.values.copy()
+        keys, values, size = list(node.keys), list(node.values), node.size
         for key in changed:
             at, value = bisect_left(keys, key), batch[key]
-            if at == len(keys) or keys[at] != key:
-                if value is not None:
-                    keys.insert(at, key)
-                    values.insert(at, value)
-            elif value is None:
-                del keys[at], values[at]
-            else:
-                values[at] = value
-        return self._split(0, keys, values)
+            if at < len(keys) and keys[at] == key:
+                size -= len(keys.pop(at)) + len(values.pop(at))
+            if value is not None:
+                keys.insert(at, key)
+                values.insert(at, value)
+                size += len(key) + len(value)
+        return self._split(_node(0, keys, values, size))
 
     def _drop(self, child: Child, start: bytes, stop: bytes) -> _Entries:
         node = self._take(child)
         end = bisect_left(node.keys, stop)
         if not node.height:
             first = bisect_left(node.keys, start)
-            return self._split(0, node.keys[:first] + node.keys[end:], node.values[:first] + node.values[end:])
+            return self._split(_node(0, node.keys[:first] + node.keys[end:], node.values[:first] + node.values[end:]))
         first = bisect_right(node.keys, start) - 1
         replacements: dict[int, _Entries] = {}
         for at in range(first, end):
@@ -168,9 +166,12 @@ class Edit:
 
     def _replace_children(self, node: Node, replacements: dict[int, _Entries]) -> _Entries:
         """`replacements`: by the positions of the children, in ascending order."""
-        keys, children = node.keys.copy(), node.values.copy()
+        keys, children, size = list(node.keys), list(node.values), node.size
         small: list[int] = []  # Positions, counted from the end, since later replacements move those from the start.
         for at, entries in reversed(replacements.items()):
+            size -= children[at].size
+            for _, part in entries:
+                size += part.size
             if len(entries) == 1:
                 children[at] = entries[0][1]
                 if children[at].length < NODE_BYTES // 4:
@@ -180,23 +181,23 @@ class Edit:
                 children[at : at + 1] = [part for _, part in entries]
         for from_end in reversed(small):
             self._merge_with_neighbour(keys, children, len(children) - from_end)
-        return self._split(node.height, keys, children)
+        return self._split(_node(node.height, keys, children, size))
 
     def _merge_with_neighbour(self, keys: list[bytes], children: list[Child], at: int) -> None:
         for right in (at, at + 1):
             if 0 < right < len(keys) and children[right - 1].length + children[right].length <= NODE_BYTES:
                 one, other = self._take(children[right - 1]), self._take(children[right])
-                later_keys = [keys[right], *other.keys[1:]] if other.height else other.keys
+                later_keys = (keys[right], *other.keys[1:]) if other.height else other.keys
                 children[right - 1] = merged = _node(one.height, one.keys + later_keys, one.values + other.values)
                 self.growth += merged.length
                 del keys[right], children[right]
                 return
 
-    def _split(self, height: int, keys: list[bytes], values: list[Any]) -> _Entries:
-        """New nodes of about equal length for these rows or children. It may change the lists."""
+    def _split(self, whole: Node) -> _Entries:
+        """This new node, or its parts of about equal length; nothing if it is empty."""
+        height, keys, values = whole.height, whole.keys, whole.values
         if not keys:
             return []
-        whole = _node(height, keys, values)
         self.growth += whole.length
         if whole.length <= NODE_BYTES or len(keys) == 1:
             return [(b"", whole)]
@@ -208,7 +209,8 @@ class Edit:
 
     def _root(self, entries: _Entries) -> Child:
         while len(entries) > 1:
-            entries = self._split(entries[0][1].height + 1, [key for key, _ in entries], [node for _, node in entries])
+            keys, children = zip(*entries, strict=True)
+            entries = self._split(_node(children[0].height + 1, keys, children))
         root: Child = entries[0][1] if entries else EMPTY
         while isinstance(root, Node) and root.height and len(root.values) == 1:
             root = self._take(root).values[0]
@@ -223,13 +225,15 @@ class Edit:
         return self._load(child)
 
 
-def _node(height: int, keys: list[bytes], values: list[Any]) -> Node:
-    if height:
-        keys[0] = b""
-        length = sum(map(len, keys)) + _REF_BYTES * len(keys)
-        return Node(height, length, sum([child.size for child in values]), keys, values)
-    size = sum(map(len, keys)) + sum(map(len, values))
-    return Node(0, size + _ROW_OVERHEAD * len(keys), size, keys, values)
+def _node(height: int, keys: Sequence[bytes], values: Sequence[Any], size: int | None = None) -> Node:
+    """Give the `size` if it is known: in a large tree, a commit changes only one of a node's many entries."""
+    if not height:
+        size = sum(map(len, keys)) + sum(map(len, values)) if size is None else size
+        return Node(0, size + _ROW_OVERHEAD * len(keys), size, tuple(keys), tuple(values))
+    if keys and keys[0]:
+        keys = b"", *keys[1:]
+    size = sum([child.size for child in values]) if size is None else size
+    return Node(height, sum(map(len, keys)) + _REF_BYTES * len(keys), size, tuple(keys), tuple(values))
 
 
 def _borders(node: Node) -> list[int]:

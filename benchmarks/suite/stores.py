@@ -6,6 +6,8 @@ bytes are those to files and sockets.
 
 With `--gigabytes`, it instead fills a SQLite store without a server, and prints the longest call of each kind. The
 event loop would pause for that time. It prints CPU time beside it, which other programs can't lengthen.
+
+With `--keys`, it instead puts that many random keys into a new directory on SQLite, and ten times as many into another.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from unittest import mock
 
+import ostraka
 from benchmarks.harness import driver
 from benchmarks.harness.cluster import DATA, Cluster
 from benchmarks.harness.jobs import Data, Job, run_jobs
@@ -32,8 +35,12 @@ from benchmarks.harness.usage import await_idle, cpu_us
 from benchmarks.ordinary.builds import Build, find_build
 from benchmarks.ordinary.running import Meter, flush, run_service
 from benchmarks.ordinary.verdict import Run
-from ostraka.client import Client
+from ostraka.client import Client, Put
+from ostraka.model.ids import SECOND
+from ostraka.node.flush_policy import FlushPolicy
+from ostraka.server.process import platform
 from ostraka.storage.sqlite.store import SqliteStore
+from ostraka.storage.table import rocks_library
 
 KEYS = Data("/app/", 100_000, 256)
 OBJECTS = Data("/app/", 20_000, 3000)
@@ -149,13 +156,41 @@ def measure_pauses(path: Path, gigabytes: int) -> None:
         print(f"| {name} | {seconds * 1000:.0f} | {cpu * 1000:.0f} |")
 
 
+def load_random_keys(count: int) -> Run:
+    """Values have 1,000 bytes, and a transaction has 100 of them. The costs include the client, and the last flush."""
+    rng = Random(1)
+    policy = FlushPolicy(flush_interval=3600 * SECOND, flush_time=3600 * SECOND)  # A busy machine adds no flushes.
+    with (
+        TemporaryDirectory(dir=DATA) as directory,
+        mock.patch.object(rocks_library, "has_rocksdict", lambda: False),
+        mock.patch.object(platform, "staggered_policy", lambda chance: policy),
+    ):
+        with ostraka.connect(directory) as db:
+            meter = Meter([os.getpid()])
+            for first in range(0, count, 100):
+                keys = [f"k/{rng.getrandbits(64):016x}" for _ in range(min(100, count - first))]
+                db.txn().then(*[Put(key, rng.randbytes(1000)) for key in keys]).commit()
+        return meter.read()
+
+
+def measure_growth(keys: int) -> None:
+    small, large = load_random_keys(keys), load_random_keys(10 * keys)
+    print("| keys | CPU time, s | written, MB |\n|---|---:|---:|")
+    for count, run in ((keys, small), (10 * keys, large)):
+        print(f"| {count:,} | {run.cpu:.1f} | {run.written / 1e6:,.0f} |")
+    print(f"| ratio | {large.cpu / small.cpu:.1f} | {large.written / small.written:.1f} |")
+
+
 def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=[*LOADS])
     parser.add_argument("--runs", type=positive_int, default=3)
     parser.add_argument("--gigabytes", type=positive_int)
+    parser.add_argument("--keys", type=positive_int)
     options = parser.parse_args()
-    if options.gigabytes is None:
+    if options.keys is not None:
+        measure_growth(options.keys)
+    elif options.gigabytes is None:
         compare(options.loads, options.runs)
     else:
         with TemporaryDirectory(dir=DATA) as directory:

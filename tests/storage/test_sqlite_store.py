@@ -90,6 +90,47 @@ def test_sparse_leaves_are_merged_and_their_space_is_returned(tmp_path):
         assert len(ids_below(store, store._root)) < 150 and (tmp_path / FILE).stat().st_size < 300_000
 
 
+def load_random_keys(store, rng, count, size):
+    """Returns the rows. A flush follows each 50."""
+    rows = {}
+    for _ in range(count // 50):
+        for _ in range(5):
+            batch = {P + rng.randbytes(8): rng.randbytes(size) for _ in range(10)}
+            rows |= batch
+            store.write(batch)
+        flush(store)
+    return rows
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("size", [1000, 1500, 3000])
+def test_large_rows_with_random_keys_are_saved_about_once(tmp_path, size, monkeypatch):
+    saved, encode_node = [], file.encode_node
+
+    def note(node, born):
+        saved.extend(() if node.height else node.keys)
+        return encode_node(node, born)
+
+    monkeypatch.setattr(file, "encode_node", note)
+    with closing(opened(tmp_path)) as store:
+        rows = load_random_keys(store, Random(1), 1500, size)
+        assert len(saved) < 1.3 * len(rows)
+        assert rows_of(store) == rows and store._changed_bytes == 0
+        require_no_leak(store)
+
+
+def test_a_long_scan_reads_many_leaves_at_once_and_a_short_one_none_ahead(tmp_path):
+    rows = {P + b"%04d" % number: bytes(3000) for number in range(300)}
+    with closing(opened(tmp_path)) as store:
+        store.write(dict(rows))
+    with closing(opened(tmp_path)) as store:
+        statements = []
+        store._connection._db.set_trace_callback(statements.append)
+        assert len([*store.keys(b"", b"\xff", 2)]) == 2
+        assert sum(not node.height for node in store._recent.values()) == 2
+        assert rows_of(store) == rows and len(statements) < 40
+
+
 def test_the_space_that_a_view_has_kept_returns_after_its_release(tmp_path):
     with closing(opened(tmp_path, cache_size=0)) as store:
         store.write({P + b"%d" % number: bytes(10_000) for number in range(200)})

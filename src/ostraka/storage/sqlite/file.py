@@ -223,6 +223,10 @@ class Connection:
         rows = self.run("select data from records where id = ?", (number,))
         return rows[0][0] if rows else None
 
+    def records(self, numbers: Sequence[int]) -> list[tuple[int, object]]:
+        """Those of these records that exist, unverified, with their ids."""
+        return self.run(f"select id, data from records where id in ({','.join('?' * len(numbers))})", numbers)
+
     def head(self) -> Head:
         """Also raises NewerFormat."""
         head = decode_head(self.path, self.record(HEAD_ID))

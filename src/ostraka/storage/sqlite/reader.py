@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -12,7 +12,7 @@ from typing import Final
 
 from ostraka.errors import Corruption, StorageError
 from ostraka.storage.sqlite import tree
-from ostraka.storage.sqlite.file import PAGE_BYTES, WAL_FILE, Connection, Head
+from ostraka.storage.sqlite.file import PAGE_BYTES, WAL_FILE, Connection, Head, decode_node
 from ostraka.storage.sqlite.pages import read_block
 from ostraka.storage.sqlite.tree import Child, Node, Ref
 from ostraka.storage.table.backing import Batch, Pair
@@ -101,6 +101,22 @@ class SqliteReader:
             self._remember(child.id, node)
         return node
 
+    def preload(self, children: Sequence[Child]) -> None:
+        """Implements `tree.Preload`. A statement costs more than a small node. `load` handles all that goes wrong."""
+        refs = {
+            ref.id: ref
+            for ref in children
+            if isinstance(ref, Ref)
+            and ref.id not in self._recent
+            and ref.id not in self._older
+            and ref.length <= tree.NODE_BYTES
+        }
+        if len(refs) > 1:
+            with suppress(StorageError):
+                for number, record in self._connection.records([*refs]):
+                    if number in refs and (node := decode_node(refs[number], record)) is not None:
+                        self._remember(number, node)
+
     def missing_original(self, key: bytes) -> Corruption:
         path = self._connection.path
         return Corruption(f"the table in {path} is damaged: the row {key!r} is missing, though another refers to it")
@@ -129,11 +145,11 @@ class _View:
         self._epoch: Final = epoch
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        for keys, values in tree.slices(self._reader.load, self._root, start, stop, reverse):
+        for keys, values in tree.slices(self._reader.load, self._reader.preload, self._root, start, stop, reverse):
             yield from zip(keys, values, strict=True)
 
     def keys(self, start: bytes, stop: bytes) -> Iterator[bytes]:
-        for keys, _ in tree.slices(self._reader.load, self._root, start, stop, False):
+        for keys, _ in tree.slices(self._reader.load, self._reader.preload, self._root, start, stop, False):
             yield from keys
 
     def original(self, key: bytes) -> bytes:

@@ -24,6 +24,8 @@ NODE_BYTES = 4000
 
 _ROW_OVERHEAD: Final = 5  # Bytes that encode the lengths of a key and a value.
 _REF_BYTES: Final = 24
+_SMALL_FRACTION: Final = 4  # A node below this part of `NODE_BYTES` is small: a change merges it with a neighbour.
+_MAX_READ_AHEAD: Final = 32  # Leaves.
 _MIN_CHILDREN: Final = 3  # Of the parts of a split. Otherwise very long keys would make the tree very high.
 
 
@@ -52,7 +54,10 @@ Child = Node | Ref
 Load = Callable[[Child], Node]
 """Returns a node as it is, and reads that of a `Ref`. Raises Corruption, StorageError."""
 
-_Entries = list[tuple[bytes, Node]]
+Preload = Callable[[Sequence[Child]], None]
+"""Announces that these nodes will probably be loaded next."""
+
+_Entries = list[tuple[bytes, Child]]
 """The nodes that replace a child, with their lower bounds. The first keeps the bound of that child."""
 
 EMPTY: Final = Node(0, 0, 0, (), ())
@@ -67,14 +72,19 @@ def find(load: Load, root: Child, key: bytes) -> bytes | None:
 
 
 def slices(
-    load: Load, child: Child, start: bytes, stop: bytes, reverse: bool
+    load: Load, preload: Preload, child: Child, start: bytes, stop: bytes, reverse: bool
 ) -> Iterator[tuple[Sequence[bytes], Sequence[bytes]]]:
     """The keys and the values with start ≤ key < stop, one leaf at a time."""
     node, step = load(child), -1 if reverse else 1
     end = bisect_left(node.keys, stop)
     if node.height:
-        for below in node.values[bisect_right(node.keys, start) - 1 : end][::step]:
-            yield from slices(load, below, start, stop, reverse)
+        children = node.values[bisect_right(node.keys, start) - 1 : end][::step]
+        preloaded = 2  # A short scan reads nothing ahead, and a long one at most as much as it has used.
+        for at, below in enumerate(children):
+            if at == preloaded and not below.height:
+                preloaded += min(at, _MAX_READ_AHEAD)
+                preload(children[at:preloaded])
+            yield from slices(load, preload, below, start, stop, reverse)
     else:
         first = bisect_left(node.keys, start)
         yield node.keys[first:end][::step], node.values[first:end][::step]
@@ -119,6 +129,8 @@ class Edit:
         return self._root(self._drop(root, start, stop))
 
     def _write(self, child: Child, changed: list[bytes], batch: Batch) -> _Entries:
+        if isinstance(child, Ref) and not child.height and (entries := self._write_apart(child, changed, batch)):
+            return entries
         node = self._take(child)
         if node.height:
             replacements: dict[int, _Entries] = {}
@@ -139,6 +151,31 @@ class Edit:
                 values.insert(at, value)
                 size += len(key) + len(value)
         return self._split(_node(0, keys, values, size))
+
+    def _write_apart(self, leaf: Ref, changed: list[bytes], batch: Batch) -> _Entries:
+        """Give large new rows their own leaves, if they all go into one gap of this saved leaf. Otherwise do nothing.
+
+        In a large tree, each random key meets another leaf, whose change costs a page of SQLite, or two if it splits.
+        New leaves share pages, since they get consecutive ids. And later keys go beside them, and change none.
+        """
+        if sum([len(batch[key] or b"") for key in changed]) < NODE_BYTES // _SMALL_FRACTION:
+            return []
+        keys = self._load(leaf).keys
+        at = bisect_left(keys, changed[0])
+        if not keys or at != bisect_right(keys, changed[-1]):
+            return []
+        before: Child = leaf
+        after: Child = leaf
+        if 0 < at < len(keys):
+            values = self._take(leaf).values
+            before, after = _node(0, keys[:at], values[:at]), _node(0, keys[at:], values[at:])
+            self.growth += leaf.length
+        entries = self._write(EMPTY, changed, batch)
+        if at > 0:
+            entries[:1] = [(b"", before), (_separator(keys[at - 1], changed[0]), entries[0][1])]
+        if at < len(keys):
+            entries.append((_separator(changed[-1], keys[at]), after))
+        return entries
 
     def _drop(self, child: Child, start: bytes, stop: bytes) -> _Entries:
         node = self._take(child)
@@ -174,7 +211,7 @@ class Edit:
                 size += part.size
             if len(entries) == 1:
                 children[at] = entries[0][1]
-                if children[at].length < NODE_BYTES // 4:
+                if children[at].length < NODE_BYTES // _SMALL_FRACTION:
                     small.append(len(children) - at)
             else:
                 keys[at : at + 1] = [bound or keys[at] for bound, _ in entries]

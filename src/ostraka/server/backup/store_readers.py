@@ -38,7 +38,7 @@ class StoreReaders:
         self._excused_refusals = 0
 
     def lent(self) -> int:
-        """The bytes that return as soon as the backups end."""
+        """The bytes that return in a moment, or as soon as the backups end."""
         return 0 if self.foreign else self._host.store.held_space().size
 
     def check(self, free: int, needed: int, min_gain: int) -> None:
@@ -48,13 +48,13 @@ class StoreReaders:
         a backup also succeeds on a disk that other files have filled.
         """
         held, now = self._host.store.held_space(), self._host.clock.now()
-        if self.backups or not held.size:
+        if self.backups or not held.refusals:
             self._grace_ends = now + READER_GRACE
         if now < self._grace_ends:
             self._excused_refusals = held.refusals
         # Time alone proves nothing: after a long backup, the store needs a while to free the space.
         self.foreign = _foreign_reader(held.process) if held.refusals > self._excused_refusals else None
-        if held.size and free < needed and held.size > min(min_gain, free):
+        if held.refusals and free < needed and held.size > min(min_gain, free):
             for backup in list(self.backups.values()):  # Any one of them would hold all of it.
                 backup.abort(
                     f"it was aborted, since it has held {held.size >> 20} MiB of the member's disk, which puts need. "
@@ -62,7 +62,7 @@ class StoreReaders:
                     "or wait for fewer writes, and try again"
                 )
         problem = self.foreign
-        if self.backups and held.size > max(free - needed, min_gain):
+        if self.backups and held.refusals and held.size > max(free - needed, min_gain):
             names = " and ".join(sorted({backup.name for backup in self.backups.values()}))
             problem = Problem(
                 f"most of its free disk space is held by {names}",

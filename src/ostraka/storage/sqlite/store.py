@@ -157,10 +157,10 @@ class SqliteStore(SqliteReader):
         self._save(partial(self._report, compacted, "defrag", perf_counter(), 1), shrinks=True)
 
     def held_space(self) -> HeldSpace:
-        writer, size, process = self._writer, 0, 0
-        if writer.is_held:
-            with suppress(OSError):
-                size, process = (self._path / file.WAL_FILE).stat().st_size, self._locks.reading_process()
+        writer, size = self._writer, 0
+        with suppress(OSError):
+            size = 0 if writer.lacks_space else (self._path / file.WAL_FILE).stat().st_size
+        process = self._locks.reading_process() if writer.refusals else 0
         return HeldSpace(size, process, writer.refusals, writer.delays_compaction)
 
     def free_held_space(self, is_full: bool) -> None:

@@ -69,9 +69,8 @@ class Writer:
         self._compacted_save = 0  # The number of the last compaction's save.
         self._has_garbage = False
         self.delays_compaction = False  # See `HeldSpace`.
-        self.is_held = False  # True if a reader has prevented the last checkpoint.
-        self.lacks_space = False  # True if a full disk has prevented it.
-        self.refusals = 0  # See `HeldSpace`.
+        self.refusals = 0  # The latest checkpoints in a row that a reader has prevented.
+        self.lacks_space = False  # True if a full disk has prevented the last one.
         self.missing_bytes = 0  # The bytes by which the main file has yet to grow.
 
     def submit(self, save: Save) -> None:
@@ -80,7 +79,7 @@ class Writer:
 
     def resume(self, shrinks: bool) -> None:
         """Try again what had to wait for a reader or for space. `shrinks`: also return the free pages."""
-        has_work = shrinks or self.is_held or self.lacks_space or self._has_garbage
+        has_work = shrinks or self.refusals or self.lacks_space or self._has_garbage
         if has_work and not self._is_closing and not self._working.locked():
             self._thread.submit(self._resume, shrinks)
 
@@ -100,7 +99,7 @@ class Writer:
     def _resume(self, shrinks: bool) -> None:
         with self._working:
             self._must_shrink = self._must_shrink or shrinks
-            if self.is_held or self.lacks_space:
+            if self.refusals or self.lacks_space:
                 self._attempt(partial(self._checkpoint, wait_milliseconds=0))
         self._work()
 
@@ -109,7 +108,7 @@ class Writer:
             while self.unwritten or (not self._is_closing and self._attempt(self._clean)):
                 if self.unwritten:
                     self._finish(self.unwritten[0])
-            if self.failure is not None or not (self._must_shrink or self.is_held or self.lacks_space):
+            if self.failure is not None or not (self._must_shrink or self.refusals or self.lacks_space):
                 self.delays_compaction = False
             while self._compacted and not self._is_closing:
                 self._compacted.pop(0)(self.failure)
@@ -164,10 +163,11 @@ class Writer:
         """Move the WAL into the main file. While a backup reads, or the disk is full, the WAL stays valid."""
         self._db.run(f"pragma busy_timeout = {wait_milliseconds}")
         try:
-            self.is_held, self.lacks_space = bool(self._db.run("pragma wal_checkpoint(truncate)")[0][0]), False
+            is_refused = self._db.run("pragma wal_checkpoint(truncate)")[0][0]
+            self.refusals = self.refusals + 1 if is_refused else 0
+            self.lacks_space = False
         except DiskFull:
-            self.is_held, self.lacks_space = False, True
-        self.refusals += self.is_held
+            self.refusals, self.lacks_space = 0, True
         self._db.run(f"pragma busy_timeout = {BUSY_MILLISECONDS}")
         pages, free, self._has_garbage = self._db.run(_USED_PAGES)[0]
         self.missing_bytes = max(pages * self._page_bytes - (self._path / SQLITE_FILE).stat().st_size, 0)

@@ -69,11 +69,11 @@ class Prefetcher(Protocol):
 
 
 class HeldSpace(NamedTuple):
-    """Disk space that a store can't free because of readers, and that may grow with each write."""
+    """Disk space that a store needs only for a moment, unless a reader holds it. Then it grows with each write."""
 
-    size: int = 0  # Bytes of its files that readers in other processes hold.
-    process: int = 0  # The id of one of these processes, if it is known.
-    refusals: int = 0  # The number of all attempts to free such bytes that a reader has prevented.
+    size: int = 0  # Bytes of its files. They are no data.
+    process: int = 0  # The id of another process that holds them, if it is known.
+    refusals: int = 0  # The latest attempts in a row to free them that a reader has prevented.
     delays_compaction: bool = False  # True until the space of the last `compact` has returned. Views delay it, too.
 
 

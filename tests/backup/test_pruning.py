@@ -127,6 +127,7 @@ def with_history(cluster, monkeypatch, size, left):
     cluster.start()
     client = cluster.client()
     revisions = [client.put(f"{number % 4}", Random(number).randbytes(1 << 20)).revision for number in range(12)]
+    client.put("small", "")  # On SQLite, the first small row beside a large one rewrites that, which grows the file.
     cluster.run("defrag")
     volume.data = bytes_in(member.data / "table")
     volume.other_bytes = volume.free() - volume.size // 8 - int(left * volume.data)

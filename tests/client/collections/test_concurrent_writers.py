@@ -13,19 +13,20 @@ from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
 from tests.client.collections import writer
-from tests.releases import RELEASES, check_out, needs_history
+from tests.releases import check_out, needs_history
 from tests.seeds import IS_SOAK
 from tests.simulation.programs.transaction_programs import check_indexes
 
 pytestmark = [pytest.mark.slow, needs_history, *ON_OSTRAKA]
 
+RELEASE = "c815cd89"  # The last one in which each insert reads first.
 ROUNDS = 3
 
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
     """The environment of a program that uses the release's client."""
-    return {**os.environ, "PYTHONPATH": str(check_out(RELEASES[-1], tmp_path_factory.mktemp("release"), "src") / "src")}
+    return {**os.environ, "PYTHONPATH": str(check_out(RELEASE, tmp_path_factory.mktemp("release"), "src") / "src")}
 
 
 @pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))

@@ -127,7 +127,7 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         if health.sample and health.sample.lag > MAX_LAG:
             advice = "reduce the load, or use a faster disk or processor"
             yield Finding("lag", f"it lags behind by over {MAX_LAG} log entries", advice, where=where)
-    versions = sorted({health.version or "an earlier release" for _, health in healths})
+    versions = sorted({health.version for _, health in healths if health.version})
     if versions[1:]:
         yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 

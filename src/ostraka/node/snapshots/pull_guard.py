@@ -80,7 +80,7 @@ class PullGuard:
                 self._refusals[sender] = frame.needed
             # With PBFT, some sources may lie.
             return min(self._refusals.values()) if 2 * len(self._refusals) > len(self._sources) else 0
-        # The source's size is an estimate, earlier releases check nothing, and other writers share the disk.
+        # The source's size is an estimate, and other writers share the disk.
         self._received += len(frame.pairs)
         if self.usable_bytes() < len(frame.pairs):
             return 2 * self._received

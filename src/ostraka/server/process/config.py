@@ -59,10 +59,7 @@ class Retention(msgspec.Struct, frozen=True):
 
     @classmethod
     def up_to(cls, max_age: Duration) -> Retention:
-        """Keep history this long, and less if space is short. 0: the default, which compacts only for space.
-
-        Earlier releases ignore `max_age` in a node's reports. They see the default, and so keep guarding their disks.
-        """
+        """Keep history this long, and less if space is short. 0: the default, which compacts only for space."""
         return cls(age=DAY, only_when_full=True, max_age=max_age)
 
 

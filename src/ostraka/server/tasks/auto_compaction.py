@@ -168,7 +168,7 @@ class AutoCompaction:
             self._requested = revision
 
     def _stands_in_for_leader(self, keyspace: ServedKeyspace) -> bool:
-        """True if this node has --keep-history, and the leader has no setting, as one of an earlier release."""
+        """True if this node has --keep-history, and the leader has no setting."""
         group = keyspace.time_map_replica()
         if group is None or not group.leader or not self._retention.max_age or not self.yields_to_space():
             return False

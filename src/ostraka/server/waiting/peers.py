@@ -26,7 +26,7 @@ class Peers:
         self.rosters: Final[dict[str, bootstrap.JoinInfo]] = {}  # From members of a running cluster.
         # The cluster's id at members that have only just got an identity.
         self.bootstrapped: Final[dict[str, int]] = {}
-        self.without_notice: Final[set[str]] = set()  # Empty members that tell nothing: earlier releases, and PBFT.
+        self.without_notice: Final[set[str]] = set()  # Empty members that tell nothing, as with PBFT.
         self._config: Final = config
         self._inquiry: Final = inquiry
         self._notices: Final[dict[str, Notice]] = {}

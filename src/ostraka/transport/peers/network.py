@@ -99,7 +99,7 @@ class PeerKeys(Protocol):
         """True if the signature is this peer's. None: its key is not known."""
 
     def are_required(self) -> bool:
-        """False while members may run earlier releases, which sign no handshake."""
+        """False while the cluster has a command version without signed handshakes."""
 
 
 class Refusals(Protocol):

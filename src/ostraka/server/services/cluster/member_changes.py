@@ -81,7 +81,7 @@ ASK_ANOTHER_MEMBER: Final[Refusal] = (
     "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
 )
 CONSENT_IS_LOGGED: Final[Refusal] = (Status.UNAVAILABLE, f"{ASK_ANOTHER_MEMBER[1]}; its consent lasts 24 hours")
-"""The reply to a logged consent. The command line of earlier releases looks for its first part."""
+"""The reply to a logged consent. The command line looks for its first part."""
 FOLLOWS_ITS_SERVER: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: a further process gets its address from its server: update the first process; nothing was done",

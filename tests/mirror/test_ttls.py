@@ -82,14 +82,15 @@ class Sites:
 
 
 @in_both_kinds
-@pytest.mark.parametrize("next_ttl", [DAY, None])
-def test_outdated_keys_outlive_the_leases_that_the_source_has_ended(tmp_path, keyspace, next_ttl):
+def test_outdated_keys_outlive_the_leases_that_the_source_has_ended(tmp_path, keyspace):
     with virtual_cluster(tmp_path) as cluster:
         sites, keys = Sites(cluster, keyspace), [f"k{number}" for number in range(5)]
         revision = max(sites.old.put(key, "first", ttl=DAY).revision for key in keys)
         sites.pad()
-        for key in keys:
-            sites.old.put(key, "second", ttl=next_ttl)
+        sites.old.delete("k3")
+        sites.old.delete("k4")
+        for key, ttl in {"k0": DAY, "k1": None, "k2": 5, "k3": DAY}.items():
+            sites.old.put(key, "second", ttl=ttl)
         time.sleep(LEASES_END)
         sites.fail_over_after(revision)
         time.sleep(10)
@@ -101,28 +102,14 @@ def test_a_lock_that_the_source_has_released_is_free_after_the_failover(tmp_path
     with virtual_cluster(tmp_path) as cluster:
         sites = Sites(cluster, keyspace)
         with sites.old.lease(DAY) as lease:
-            revision = sites.old.put("k-lock", "holder", lease=lease.id).revision
+            sites.old.put("k-lock", "holder", lease=lease.id)
+            revision = sites.old.put("k-status", "running", lease=lease.id).revision
             sites.pad()
-        sites.old.put("k-lock", "another key with its name")
+            sites.old.put("k-status", "done")
         sites.fail_over_after(revision)
-        assert sites.values() == {"k-lock": "holder"}
+        assert sites.values() == {"k-lock": "holder", "k-status": "running"}
         time.sleep(5)
         assert not sites.values()
-
-
-@in_both_kinds
-def test_keys_of_one_ended_lease_live_as_long_as_the_last_of_them(tmp_path, keyspace):
-    with virtual_cluster(tmp_path) as cluster:
-        sites = Sites(cluster, keyspace)
-        with sites.old.lease(DAY) as lease:
-            for key in ("k-long", "k-short"):
-                revision = sites.old.put(key, "first", lease=lease.id).revision
-                sites.pad()
-            sites.old.put("k-long", "second", ttl=DAY)
-            sites.old.put("k-short", "second", ttl=20)
-        sites.fail_over_after(revision)
-        time.sleep(25)
-        assert sites.values()["k-long"] == "first"
 
 
 class Write(NamedTuple):
@@ -137,7 +124,7 @@ def write_and_fail_over(sites, rng):
     """Returns the writes of each key."""
     writes, revisions = defaultdict(list), []
     for number in range(60):
-        key, ttl, sent = f"k{rng.randrange(8)}", rng.choice([0, 10, 50, DAY, DAY, DAY, NEVER]), time.monotonic()
+        key, ttl, sent = f"k{rng.randrange(8)}", rng.choice([0, 10, 40, DAY, DAY, DAY, NEVER]), time.monotonic()
         done = sites.old.put(key, str(number), ttl=None if ttl == NEVER else ttl) if ttl else sites.old.delete(key)
         writes[key].append(Write(str(number), sent, ttl))
         revisions.append(done.revision)
@@ -151,7 +138,7 @@ def write_and_fail_over(sites, rng):
 
 @pytest.mark.slow
 @in_both_kinds
-def test_a_copied_key_lives_until_its_ttl_or_a_later_write_would_end_it(tmp_path, keyspace):
+def test_a_copied_key_lives_for_its_ttl_and_at_most_twice_as_long(tmp_path, keyspace):
     seen, wanted = Counter(), ["outdated key survives", "key expires"]
     for seed in until_seen(range(6), seen, wanted):
         print("seed", seed)
@@ -159,15 +146,15 @@ def test_a_copied_key_lives_until_its_ttl_or_a_later_write_would_end_it(tmp_path
             sites = Sites(cluster, keyspace)
             writes = write_and_fail_over(sites, random.Random(seed))
             opened_at, copied = time.monotonic(), sites.values()
-            for pause in (5, 10, 45):
+            for pause in (5, 20, 65):
                 time.sleep(pause)
                 values, now = sites.values(), time.monotonic()
                 for key, value in copied.items():
-                    since = [write for write in writes[key] if int(write.value) >= int(value)]
+                    [write] = [write for write in writes[key] if write.value == value]
                     if key in values:
-                        assert now < opened_at + 1.02 * max(write.ttl for write in since) + 3, f"{key} has expired"
-                        seen["outdated key survives"] += len(since) > 1
+                        assert now < opened_at + 2 * 1.02 * write.ttl + 3, f"{key} has expired"
+                        seen["outdated key survives"] += write is not writes[key][-1]
                     else:
-                        assert now >= min(write.sent + write.ttl for write in since), f"{key} has ended early"
+                        assert now >= write.sent + write.ttl, f"{key} has ended early"
                         seen["key expires"] += 1
     assert all(seen[what] for what in wanted), seen

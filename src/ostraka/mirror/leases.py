@@ -1,9 +1,10 @@
 """Copies a source's leases into a mirror.
 
 A watch names only the id of a key's lease, so the copier reads its TTL later. If the mirror lags, that lease may have
-ended, and its TTL is lost. The key must not expire early if the source is lost, too, before its next change is copied.
-So the lease gets the TTL that the key now has at the source. If the source has deleted the key, as it does with a
-released lock, the lease gets none, and ends a second after a failover.
+ended. That matters if the source is lost, too, before the key's next change is copied:
+
+- A TTL lease has ended only because its key was replaced. It gets the TTL that its id tells, so no key expires early.
+- Any other lease was revoked or has expired, as that of a released lock. It ends a second after the failover.
 
 Evidence: tests/mirror/test_ttls.py.
 """
@@ -11,20 +12,18 @@ Evidence: tests/mirror/test_ttls.py.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from ostraka.api import etcd
+from ostraka.api.ttl_leases import ttl_in_id
 from ostraka.database.commands import KeyValue
-from ostraka.database.lease import MAX_TTL
-from ostraka.mirror.clusters import Side, Source, Target
+from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.snapshots import send_leases
 
 MAX_PARALLEL_CALLS: Final = 200
-
-Item = TypeVar("Item")
+_TIME_TO_LIVE: Final = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 class LeaseCopier:
@@ -41,62 +40,29 @@ class LeaseCopier:
         ours = await self._target.lease_ids()  # First, or a lease that is copied meanwhile would seem to have ended.
         theirs = await self._source.lease_ids()
         async with self._lock:
-            ttls = await _granted_ttls(self._source, theirs if reads_all else theirs - ours, at_least=0)
+            ttls = await self._granted_ttls(theirs if reads_all else theirs - ours)
             await send_leases(self._target, [*ttls.items()], sorted(ours - theirs))
 
     @asynccontextmanager
     async def copied_for(self, pairs: list[KeyValue]) -> AsyncIterator[None]:
         """Copy the leases of these changes, which the block then sends."""
-        leased = [pair for pair in pairs if pair.lease]
-        if not leased:
+        leases = {pair.lease for pair in pairs if pair.lease}
+        if not leases:
             yield
             return
         async with self._lock:
+            ttls = {lease: ttl for lease in sorted(leases) if (ttl := ttl_in_id(lease))}
             # Known leases are read, too: a client may have granted the same id again, with another TTL.
-            ttls = await _granted_ttls(self._source, {pair.lease for pair in leased})
-            ttls |= await self._ttls_of_ended([pair for pair in leased if pair.lease not in ttls])
+            ttls |= await self._granted_ttls(leases)
             await send_leases(self._target, [*ttls.items()], [])
             yield
 
-    async def _ttls_of_ended(self, pairs: list[KeyValue]) -> dict[int, int]:
-        """The TTLs that the ended leases of these changes need: the longest among the keys of each."""
-        keys = {(pair.key, pair.create_revision) for pair in pairs}
-        current = await _read_each(sorted(keys), lambda key: self._current_ttl(*key))
-        needed: dict[int, int] = defaultdict(int)
-        for pair in pairs:
-            if ttl := current[pair.key, pair.create_revision]:
-                needed[pair.lease] = max(needed[pair.lease], ttl)
-        known = await _granted_ttls(self._target, needed)  # An earlier batch may have had other keys of a lease.
-        return {lease: ttl for lease, ttl in needed.items() if ttl > known.get(lease, 0)}
-
-    async def _current_ttl(self, key: bytes, create_revision: int) -> int:
-        """The TTL of a key at the source. 0: it was deleted, or is about to be."""
-        ended = None
-        while True:
-            found = (await self._source.range(key)).kvs
-            if not found or found[0].create_revision != create_revision or found[0].lease == ended:
-                return 0
-            lease = found[0].lease
-            ttl = await _granted_ttl(self._source, lease) if lease else MAX_TTL
-            if ttl > 0:
-                return ttl
-            ended = lease  # The key may have got another one between the two reads.
-
-
-async def _granted_ttl(side: Side, lease: int) -> int:
-    """0: its keys are being deleted. -1: it is gone."""
-    reply = await side.read("/etcdserverpb.Lease/LeaseTimeToLive", etcd.LeaseTimeToLiveRequest(ID=lease))
-    return int(reply.grantedTTL or min(reply.TTL, 0))
-
-
-async def _granted_ttls(side: Side, leases: Iterable[int], at_least: int = 1) -> dict[int, int]:
-    """The TTLs of those leases that have not ended."""
-    ttls = await _read_each(sorted(leases), lambda lease: _granted_ttl(side, lease))
-    return {lease: ttl for lease, ttl in ttls.items() if ttl >= at_least}
-
-
-async def _read_each(items: list[Item], read: Callable[[Item], Awaitable[int]]) -> dict[Item, int]:
-    results: list[int] = []
-    for start in range(0, len(items), MAX_PARALLEL_CALLS):
-        results += await asyncio.gather(*map(read, items[start : start + MAX_PARALLEL_CALLS]))
-    return dict(zip(items, results, strict=True))
+    async def _granted_ttls(self, leases: set[int]) -> dict[int, int]:
+        """The TTLs of those leases that the source still has."""
+        requests = [etcd.LeaseTimeToLiveRequest(ID=lease) for lease in sorted(leases)]
+        ttls: dict[int, int] = {}
+        for start in range(0, len(requests), MAX_PARALLEL_CALLS):
+            part = requests[start : start + MAX_PARALLEL_CALLS]
+            replies = await asyncio.gather(*[self._source.read(_TIME_TO_LIVE, request) for request in part])
+            ttls |= {reply.ID: reply.grantedTTL for reply in replies if reply.grantedTTL or reply.TTL != -1}
+        return ttls

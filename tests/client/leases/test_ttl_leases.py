@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.ttl_leases import key_ttl_of
+from ostraka.api.ttl_leases import key_ttl_of, new_ttl_lease_id, ttl_in_id
 from ostraka.client import lease
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.database import commands as c
 from ostraka.database.lease import FIRST_KEY_WAIT, MAX_TTL, NEXT_KEY_WAIT
-from ostraka.errors import LeaseNotFound
+from ostraka.errors import LeaseExists, LeaseNotFound
 from ostraka.model.ids import SECOND
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -99,6 +99,32 @@ async def test_a_ttl_that_is_accepted_once_is_accepted_again(monkeypatch, ttl):
         await cluster.put(b"k", ttl=ttl)
         assert cluster.seconds_left(b"k") >= ttl
         cluster.wait(3 * SECOND)
+
+
+@pytest.mark.parametrize("ttl", [1, 2, 3, 64, 65, TTL, MAX_TTL])
+def test_the_id_of_a_ttl_lease_tells_its_ttl(ttl):
+    rng = Random(ttl)
+    for number in {new_ttl_lease_id(ttl, rng.getrandbits) for _ in range(100)}:
+        assert 0 < number < 1 << 63 and ttl <= ttl_in_id(number) < 2 * ttl
+
+
+def test_other_ids_tell_no_ttl():
+    rng = Random(0)
+    chosen = [sign * ((1 << bits) + offset) for bits in range(64) for offset in (-1, 0, 1) for sign in (1, -1)]
+    assert not any(map(ttl_in_id, chosen + [rng.getrandbits(62) + 1 for _ in range(20_000)]))
+    assert sum(ttl_in_id(rng.getrandbits(63)) > 0 for _ in range(37_000)) < 25
+
+
+async def test_a_grant_whose_id_is_taken_is_repeated(monkeypatch):
+    cluster = Cluster(monkeypatch)
+
+    async def refuse_once(*_arguments, **_options):
+        del cluster.unary
+        raise LeaseExists("lease already exists")
+
+    cluster.unary = refuse_once
+    await cluster.put(b"k")
+    assert cluster.seconds_left(b"k") == TTL
 
 
 @pytest.mark.parametrize(("delay", "requests"), [(FIRST_KEY_WAIT - 1, 2), (FIRST_KEY_WAIT, 5)])

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
-from ostraka.api.ttl_leases import key_ttl_of
+from ostraka.api.ttl_leases import key_ttl_of, new_ttl_lease_id
 from ostraka.client.transactions import COMMIT, RESERVE
 from ostraka.database import error_messages
 from ostraka.database.commands import (
@@ -45,8 +45,9 @@ def _leader(request: etcd.LeaderRequest) -> Command:
 
 
 def _grant(request: etcd.LeaseGrantRequest) -> Command:
-    number, key_ttl = request.ID or secrets.randbits(62) + 1, key_ttl_of(request)
-    return TtlLeaseGrant(number, request.TTL, key_ttl) if key_ttl else LeaseGrant(number, request.TTL)
+    if key_ttl := key_ttl_of(request):
+        return TtlLeaseGrant(request.ID or new_ttl_lease_id(request.TTL, secrets.randbits), request.TTL, key_ttl)
+    return LeaseGrant(request.ID or secrets.randbits(62) + 1, request.TTL)
 
 
 def _revoke(request: etcd.LeaseRevokeRequest) -> Command:

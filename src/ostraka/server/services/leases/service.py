@@ -11,7 +11,7 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.api.ttl_leases import key_ttl_of
+from ostraka.api.ttl_leases import key_ttl_of, new_ttl_lease_id
 from ostraka.database.commands import (
     Command,
     Failure,
@@ -61,10 +61,10 @@ class Lease:
         methods.stream(f"{PATH}LeaseKeepAlive", KeepAlives)
 
     def _grant(self, request: etcd.LeaseGrantRequest) -> Command:
-        number, ttl = request.ID or new_id(self.member.host.rng), max(request.TTL, self._min_ttl)
+        rng, ttl = self.member.host.rng, max(request.TTL, self._min_ttl)
         if (key_ttl := key_ttl_of(request)) and feature_refusal(self.member, Feature.TTL_LEASES) is None:
-            return TtlLeaseGrant(number, ttl, min(key_ttl, ttl))
-        return LeaseGrant(number, ttl)
+            return TtlLeaseGrant(request.ID or new_ttl_lease_id(ttl, rng.getrandbits), ttl, min(key_ttl, ttl))
+        return LeaseGrant(request.ID or new_id(rng), ttl)
 
     def _leases(self, rpc: Rpc, request: etcd.LeaseLeasesRequest) -> Steps[Result]:
         listed = yield from rpc.keyspace.leases(rpc)
@@ -194,8 +194,8 @@ class KeepAlives:
 
 
 def new_id(rng: Rng) -> LeaseId:
-    """A new lease id: 63 random bits, not 0, so that it is unique."""
-    while not (drawn := rng.getrandbits(63)):
+    """A new lease id: 62 random bits, not 0, so that it is unique. Only the ids of TTL leases have the next bit."""
+    while not (drawn := rng.getrandbits(62)):
         pass
     return drawn
 

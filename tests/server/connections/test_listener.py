@@ -6,7 +6,6 @@ import asyncio
 import gc
 import json
 import socket
-from collections import Counter
 from types import SimpleNamespace
 
 import pytest
@@ -326,10 +325,8 @@ async def test_a_paused_transport_pauses_its_connection():
         await client.answered(outcomes)
 
 
-def held_by_connections() -> Counter[str]:
-    return Counter(
-        type(each).__name__ for each in gc.get_objects() if type(each) in (GrpcProtocol, ServerConnection, ServerCall)
-    )
+def held_by_connections() -> list[object]:
+    return [each for each in gc.get_objects() if type(each) in (GrpcProtocol, ServerConnection, ServerCall)]
 
 
 @pytest.mark.medium
@@ -339,8 +336,8 @@ async def test_a_closed_connection_frees_its_memory_at_once(aborts):
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)
-        gc.disable()  # Before the count, which may include the garbage of earlier tests.
-        before = held_by_connections()
+        gc.disable()
+        before = held_by_connections()  # This list keeps the objects of earlier tests, so that their number stays.
         try:
             for _ in range(3):
                 client = await port.grpc()
@@ -350,7 +347,7 @@ async def test_a_closed_connection_frees_its_memory_at_once(aborts):
                 await port.until(lambda: any(protocol.unread_bytes for protocol in port.listener.grpc))
                 (next(iter(port.listener.grpc)).transport if aborts else client.writer.transport).abort()
                 await port.until(lambda: not port.listener.connections)
-            await port.until(lambda: held_by_connections() == before)
+            await port.until(lambda: len(held_by_connections()) == len(before))
         finally:
             gc.enable()
 

@@ -266,6 +266,24 @@ def test_a_full_disk_fails_the_flush_and_loses_no_earlier_one(tmp_path):
     assert not marked_damage(tmp_path) and not is_noticed(tmp_path, rows)
 
 
+def test_the_space_that_a_checkpoint_has_taken_is_no_longer_missing(tmp_path):
+    """Otherwise it would count twice, and the checkpoint after a long backup would stop puts for a moment."""
+    rows, final_sizes = written(tmp_path), set()
+
+    def observe(operation, name):
+        if (operation, name) == ("write", FILE):
+            final_sizes.add((tmp_path / FILE).stat().st_size + store.backlog())
+        return 0
+
+    with watched_disk() as disk, closing(opened(tmp_path)) as store:
+        disk.fault = lambda operation, name: sqlite3.SQLITE_FULL if (operation, name) == ("write", FILE) else 0
+        change(store, rows, Random(6))
+        assert store.backlog() > 0
+        disk.fault = observe
+        free_held_space(store)
+        assert final_sizes == {(tmp_path / FILE).stat().st_size}
+
+
 def test_flushes_continue_while_only_the_main_file_can_not_grow(tmp_path):
     """Otherwise a long WAL would keep a member from deleting data."""
     rows = written(tmp_path)

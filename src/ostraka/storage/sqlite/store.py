@@ -183,7 +183,7 @@ class SqliteStore(SqliteReader):
 
     def backlog(self) -> int:
         """Each page goes to the WAL first, and from there to the main file."""
-        return 2 * self._unwritten_bytes() + self._writer.missing_bytes
+        return 2 * self._unwritten_bytes() + self._writer.missing_bytes()
 
     def has_spare_space(self) -> bool:
         return shutil.disk_usage(self._path).free > self.backlog() + 2 * _SAVES_PER_MEMTABLE * self._save_bytes

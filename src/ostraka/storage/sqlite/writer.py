@@ -71,7 +71,14 @@ class Writer:
         self.delays_compaction = False  # See `HeldSpace`.
         self.refusals = 0  # The latest checkpoints in a row that a reader has prevented.
         self.lacks_space = False  # True if a full disk has prevented the last one.
-        self.missing_bytes = 0  # The bytes by which the main file has yet to grow.
+        self._file_bytes = 0  # The size of the main file once it has all pages of the WAL.
+
+    def missing_bytes(self) -> int:
+        """The bytes by which the main file has yet to grow. They shrink during a checkpoint, as the free space does."""
+        try:
+            return max(self._file_bytes - (self._path / SQLITE_FILE).stat().st_size, 0)
+        except OSError:  # The next save reports it.
+            return 0
 
     def submit(self, save: Save) -> None:
         self.unwritten.append(save)
@@ -170,7 +177,7 @@ class Writer:
             self.refusals, self.lacks_space = 0, True
         self._db.run(f"pragma busy_timeout = {BUSY_MILLISECONDS}")
         pages, free, self._has_garbage = self._db.run(_USED_PAGES)[0]
-        self.missing_bytes = max(pages * self._page_bytes - (self._path / SQLITE_FILE).stat().st_size, 0)
+        self._file_bytes = pages * self._page_bytes
         if not self._has_garbage:
             self.overhead = min((pages - free) * self._page_bytes / max(self._size, 1), _MAX_OVERHEAD)
 

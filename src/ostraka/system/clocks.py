@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import socket
 import sys
 import time
@@ -49,4 +48,4 @@ def boot_id() -> bytes:
     with suppress(OSError):
         name = Path("/proc/sys/kernel/random/boot_id").read_bytes()
         name += Path("/proc/self/timens_offsets").read_bytes()  # A container may have a shifted clock.
-    return hashlib.sha256(name).digest()[:8]
+    return b" ".join(name.split())

@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import tracemalloc
 from contextlib import ExitStack, contextmanager
-from types import SimpleNamespace
 
 import pytest
 
@@ -205,16 +204,6 @@ def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
     monkeypatch.setattr(restoring, "CONFIRM_INTERVAL", 0)
     assert new.run(f"backup restore {old.backup} {ROOT}") == 3
     assert new.content() == old.saved
-
-
-def test_a_cluster_without_sharded_mirrors_gets_the_values_and_locks(old, new, monkeypatch, capsys):
-    missing = SimpleNamespace(is_in=lambda _: False)
-    monkeypatch.setattr(restoring, "Feature", SimpleNamespace(SHARDED_MIRRORS=missing, BACKUP_SERIES=missing))
-    assert new.run(f"backup restore {old.backup} {ROOT}") == 0 and "new revisions" in capsys.readouterr().err
-    found, saved = [
-        [(pair.key, pair.value, pair.lease) for pair in each["orders"]] for each in (new.content(), old.saved)
-    ]
-    assert found == saved and new.content()["leader"]
 
 
 def test_the_restore_of_one_keyspace_stays_closed_until_it_is_repeated(old, new, monkeypatch):

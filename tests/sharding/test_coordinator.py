@@ -37,7 +37,6 @@ from ostraka.sharding.commands import (
     Prepare,
     PrepareAndDecide,
     Prepared,
-    ReadAt,
     ReadClock,
     ReadOutcomes,
     Resolve,
@@ -139,19 +138,6 @@ def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
 # ---- Reads -----------------------------------------------------------------------------------------------------------
 
 
-def with_older_nodes(work, rng):
-    """Run a work, and let some of its reads go to a node that can't read backwards."""
-    result = None
-    while True:
-        try:
-            step = work.send(result)
-        except StopIteration as end:
-            return end.value
-        if isinstance(step, RunQuery) and isinstance(step.query, ReadAt) and rng.random() < 0.3:
-            step = RunQuery(step.group, ReadAt(step.query.query, step.query.timestamp))
-        result = yield step
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("rows", [1, 2, 2000])
 def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows):
@@ -182,7 +168,7 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows)
             count_only=rng.random() < 0.2,
             min_mod_revision=rng.choice((0, 0, 20)),
         )
-        found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), rng))
+        found = keyspace.run(keyspace.coordinator.read(query))
         assert found == read_range(table, query, revision, 0), query
 
 

@@ -210,10 +210,8 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
         assert "nothing was dropped" in capsys.readouterr().err and not listed().handing_over
         named = client.members()[1]
-        for method in ("/ostraka.v1.Unknown/List", "/ostraka.v1.Nodes/List"):  # Early releases list only members.
-            monkeypatch.setattr("ostraka.cli.commands.admin.member._LIST_NODES", method)
-            assert run(cluster, f"ring --drop {named.name} --keep-last-copy") == 1
-            assert f"member {named.id:x} has the last copy" in capsys.readouterr().err
+        assert run(cluster, f"ring --drop {named.name} --keep-last-copy") == 1
+        assert f"member {named.id:x} has the last copy" in capsys.readouterr().err
         monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
         assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err

@@ -25,8 +25,8 @@ HAS_POSIX_LOCKS: Final = sys.platform != "win32"
 if sys.platform != "win32":
     import fcntl
 
-    # macOS has had this command since 10.11, but only a Python that was built on a recent one has its name.
-    _SET_LOCK_OF_OPENING = getattr(fcntl, "F_OFD_SETLK", 90 if sys.platform == "darwin" else fcntl.F_SETLK)
+    # The numbers of F_OFD_SETLK. A Python that was built for an old glibc or macOS lacks that name.
+    _SET_LOCK_OF_OPENING = {"linux": 37, "darwin": 90}.get(sys.platform)
     _KIND: Final = [("kind", ctypes.c_short), ("whence", ctypes.c_short)]
     _PLACE: Final = [("start", ctypes.c_int64), ("length", ctypes.c_int64), ("process", ctypes.c_int)]
 
@@ -42,7 +42,7 @@ if sys.platform != "win32":
         """
         request = bytes(_ByteLock(kind=fcntl.F_RDLCK, start=span.start, length=len(span)))
         try:
-            fcntl.fcntl(descriptor, _SET_LOCK_OF_OPENING, request)
+            fcntl.fcntl(descriptor, _SET_LOCK_OF_OPENING or fcntl.F_SETLK, request)
         except OSError as error:
             if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS):
                 raise

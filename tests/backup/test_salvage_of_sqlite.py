@@ -77,10 +77,13 @@ def test_a_bad_page_without_records_costs_nothing(member, old, pages, reserved, 
 
 def test_a_file_that_has_lost_its_second_half_gives_the_keys_of_the_first(member, old, capsys):
     path = old / "table" / FILE
-    os.truncate(path, path.stat().st_size // 2)
-    content = path.read_bytes()
+    whole = path.read_bytes()
+    os.truncate(path, len(whole) // 2)
+    half = path.read_bytes()
     result = recover_and_check(old, member[1], capsys)
-    kept = {key for key, value in member[2].default.items() if len(value) > 16 and content.count(value) == 2}
+    values = {key: value for key, value in member[2].default.items() if len(value) > 16}
+    # A key's row and its history have the value. With more copies, those in the first half may be another key's.
+    kept = {key for key, value in values.items() if whole.count(value) == half.count(value) == 2}
     assert kept and not kept & wrong_keys(result, member[2], "default")
 
 

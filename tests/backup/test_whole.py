@@ -206,6 +206,17 @@ def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
     assert new.content() == old.saved
 
 
+def test_an_existing_keyspace_gets_the_values_and_locks(old, new):
+    [file] = old.backup.glob("*-orders.db")
+    assert new.run("keyspace create copy --sharded") == new.run(f"keyspace restore copy {file}") == 0
+    with Client(new.endpoints, timeout=WHILE_STARTING, keyspace="copy") as client:
+        found, saved = [
+            [(pair.key, pair.value, pair.lease) for pair in pairs]
+            for pairs in (client.scan(prefix=""), old.saved["orders"])
+        ]
+        assert found == saved and client.get("lock/2").create_revision < client.get("lock/1").create_revision
+
+
 def test_the_restore_of_one_keyspace_stays_closed_until_it_is_repeated(old, new, monkeypatch):
     def interrupt(keyspace):
         raise OSError("interrupted")

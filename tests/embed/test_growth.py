@@ -67,13 +67,6 @@ def test_the_steps_of_the_warnings_keep_the_data(order, caplog):
     assert STEPS not in caplog.text
 
 
-def test_an_address_that_contradicts_the_peers_gets_a_warning(caplog):
-    Node(peers=PEERS, address="127.0.0.1:7101")
-    assert not caplog.text
-    Node(peers=PEERS, address="127.0.0.1:7109")
-    assert "Node ignores address" in caplog.text
-
-
 def test_the_arguments_for_the_log_apply_until_the_node_is_closed():
     asyncio.run(run_briefly(log_level="info", log_format="json", log_outputs=["log"]))
     assert "info" in {json.loads(line)["level"] for line in Path("log").read_text().splitlines()}

@@ -1,8 +1,14 @@
-"""The additional arguments of `Node`, which are fields of `ServerConfig` as a Python program writes them."""
+"""The additional arguments of `Node`, which are fields of `ServerConfig` as a Python program writes them.
+
+A number means seconds, except in the structs of the configuration, such as `Settings`, which hold nanoseconds. A number
+that makes sense only in the other unit is refused.
+
+Evidence: tests/embed/test_options.py.
+"""
 
 from __future__ import annotations
 
-import logging
+from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final, get_args
 
@@ -11,48 +17,55 @@ import msgspec
 from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
 from ostraka.model.engine import Settings
-from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.process.config import ServerConfig
 
-MIN_PLAUSIBLE: Final[Duration] = 50 * MILLISECOND  # A smaller number gets a warning. The seconds of a year are one.
-MIN_PLAUSIBLE_FOR_ENGINES: Final[Duration] = MILLISECOND // 10
+# For the fields of each struct, the smallest plausible number of nanoseconds. All plausible seconds are below it.
+_MIN_NANOSECONDS: Final[dict[type, Duration]] = {Settings: MILLISECOND // 10, ServerConfig: 50 * MILLISECOND}
+_DEFAULT_MIN_NANOSECONDS: Final[Duration] = SECOND
 
-log = logging.getLogger("ostraka.server")
 
-
-def converted(config: ServerConfig) -> ServerConfig:
-    """Check the types of all settings, and convert dicts, paths and durations. Raises ConfigurationError."""
-    plain = msgspec.to_builtins(config, enc_hook=str, builtin_types=[timedelta])
-    plain["peer_tls"]["is_peer"] = True
-    _convert_durations(ServerConfig, plain, "")
+def converted(arguments: Mapping[str, Any]) -> ServerConfig:
+    """Check the names and types of all settings, and convert dicts, paths and durations. Raises ConfigurationError."""
+    plain = msgspec.to_builtins(_fields(ServerConfig, arguments, ""), enc_hook=str)
+    if isinstance(plain.get("peer_tls"), dict):
+        plain["peer_tls"]["is_peer"] = True
     try:
         return msgspec.convert(plain, ServerConfig, dec_hook=lambda kind, value: kind(value))
     except msgspec.ValidationError as error:
         raise ConfigurationError(f"wrong argument of Node: {error}") from None
 
 
-def _convert_durations(struct: type[msgspec.Struct], plain: dict[str, Any], path: str) -> None:
+def _fields(struct: type[msgspec.Struct], given: Mapping[str, Any] | msgspec.Struct, path: str) -> dict[str, Any]:
+    """The given fields of a struct, with durations in nanoseconds."""
     types = {field.name: field.type for field in msgspec.structs.fields(struct)}
-    plausible = MIN_PLAUSIBLE_FOR_ENGINES if struct is Settings else MIN_PLAUSIBLE
-    for name, value in plain.items():
+    fields = dict(given) if isinstance(given, Mapping) else msgspec.structs.asdict(given)
+    min_nanoseconds = _MIN_NANOSECONDS.get(struct, _DEFAULT_MIN_NANOSECONDS)
+    for name, value in fields.items():
         if name not in types:
-            log.warning("Node ignores %s%s: the fields are %s", path, name, ", ".join(types))
-        elif struct.__annotations__[name].removesuffix(" | None") == "Duration":  # Only the text differs from `int`.
-            plain[name] = None if value is None else _duration(path + name, value, plausible)
-        elif isinstance(value, dict):
+            raise ConfigurationError(f"wrong argument of Node: {path}{name} is none of the fields {', '.join(types)}")
+        if struct.__annotations__[name] == "Duration":  # Only the text differs from `int`.
+            try:
+                fields[name] = _duration(value, isinstance(given, Mapping), min_nanoseconds)
+            except ValueError as error:
+                raise ConfigurationError(f"wrong argument of Node: {path}{name} is {value!r}: {error}") from None
+        elif isinstance(value, Mapping | msgspec.Struct):
             for kind in (types[name], *get_args(types[name])):
                 if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
-                    _convert_durations(kind, value, f"{path}{name}.")
+                    fields[name] = _fields(kind, value, f"{path}{name}.")
+    return fields
 
 
-def _duration(name: str, value: object, plausible: Duration) -> Duration:
-    if type(value) is int:
-        if value and value < plausible:
-            log.warning('%s is %d nanoseconds: for seconds, give "%ds" or a timedelta', name, value, abs(value))
-        return value
+def _duration(value: object, means_seconds: bool, min_nanoseconds: Duration) -> Duration:
+    """Raises ValueError with the remedy."""
     if isinstance(value, timedelta) and value >= timedelta(0):
         return value // timedelta(microseconds=1) * 1000
-    try:
+    if isinstance(value, bool) or not isinstance(value, int | float):
         return parse_duration(str(value))
-    except ValueError as error:
-        raise ConfigurationError(f"wrong argument of Node: {name} is {value!r}: {error}, or a timedelta") from None
+    if not value >= 0:  # Also NaN.
+        raise ValueError("give a duration of at least 0")
+    if means_seconds and value >= min_nanoseconds:
+        raise ValueError('a number means seconds, not nanoseconds: give a timedelta, or a text such as "10m"')
+    if not means_seconds and 0 < value < min_nanoseconds:
+        raise ValueError(f'a number in this class means nanoseconds: give a timedelta, or a text such as "{value}s"')
+    return round(value * SECOND if means_seconds else value)

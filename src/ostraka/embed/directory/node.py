@@ -116,7 +116,7 @@ class DirectoryNode(Node):
 
     async def raise_limit(self, max_request_bytes: int) -> None:
         """Restart the member if it runs here with a lower limit. Raises ConfigurationError."""
-        config = converted(replace(self._config, max_request_bytes=max_request_bytes))
+        config = converted({"max_request_bytes": max_request_bytes})
         check(config)
         if config.max_request_bytes > self._config.max_request_bytes:
             self._config = replace(self._config, max_request_bytes=config.max_request_bytes)

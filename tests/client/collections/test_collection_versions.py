@@ -14,6 +14,7 @@ from ostraka.client import Client
 from tests.client.both_keyspaces import ON_OSTRAKA, client, keyspace  # noqa: F401
 from tests.client.typed_json.records import BERLIN, KINDS, record
 from tests.releases.values import programs
+from tests.releases.values.traits import STAYS_AS_STORED
 from tests.seeds import IS_SOAK
 
 pytestmark = [pytest.mark.medium, *ON_OSTRAKA]
@@ -192,9 +193,13 @@ def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace,
     trial.run(trial.retype(third))
 
 
-def test_generated_programs_get_what_their_authors_expect(endpoint):
+def test_generated_programs_get_what_their_authors_expect_or_an_error(endpoint):
     """`make soak` runs more of them, and compares the results with those of the releases."""
     with Client(endpoint) as connected:
         for seed in range(600 if IS_SOAK else 25):
             for step in programs.results(connected, seed, "run", "present"):
-                assert all(step.values()), (seed, step, programs.Program(seed).source)
+                context = seed, step, programs.Program(seed).source
+                if "refusal" in step:
+                    assert step["is_unchanged"], context
+                    break
+                assert set(step["wrong"]) <= STAYS_AS_STORED and not step["missed"], context

@@ -1,4 +1,4 @@
-"""Whatever was right with a release since 77ad1288 is right with the present code, also in the rows of these releases.
+"""The last release's programs work or stop with an error, and the rows of all releases since 77ad1288 open as stored.
 
 python -m tests.releases.values [NUMBER OF PROGRAMS]
 """
@@ -9,11 +9,16 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from datetime import datetime, timedelta
 from pathlib import Path
 
+import msgspec
+
+from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
-from tests.releases import ROOT, check_out, since
+from tests.releases import LAST, ROOT, check_out, since
 from tests.releases.values import programs
+from tests.releases.values.traits import STAYS_AS_STORED
 
 RELEASES = since("77ad1288")
 
@@ -21,38 +26,93 @@ RELEASES = since("77ad1288")
 def main(count=1000):
     with tempfile.TemporaryDirectory() as name, Cluster(Path(name, "cluster"), 1) as cluster:
         cluster.start()
+        endpoint = cluster.nodes[0].endpoint
         roots = {"present": ROOT}
         for release in RELEASES:
             Path(name, release).mkdir()
             roots[release] = check_out(release, Path(name, release), "src")
 
         def execute(version, *task):
-            command = [sys.executable, programs.__file__, cluster.nodes[0].endpoint, "0", str(count), *task]
+            command = [sys.executable, programs.__file__, endpoint, "0", str(count), *task]
             environment = os.environ | {"PYTHONPATH": str(roots[version] / "src")}
             done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
             assert done.returncode == 0, done.stderr
             return json.loads(done.stdout)
 
-        broken = [*compare({version: execute(version, "run", version) for version in roots})]
-        for writer in RELEASES:
-            broken += compare({version: execute(version, "read", writer) for version in roots}, writer)
-    print(*broken[:20], sep="\n")
-    return f"{len(broken)} results were right before, and are wrong now." if broken else 0
+        runs = {version: execute(version, "run", version) for version in roots}
+        exact = [execute(version, "run", f"exact-{version}", "exact") for version in (LAST, "present")]
+        faults = [*compare_programs("programs", runs[LAST], runs["present"])]
+        faults += compare_programs('programs with "exact"', *exact, allowed={"the same"})
+        with Client(endpoint) as client:
+            for writer in RELEASES:
+                faults += check_rows(client, writer, execute(writer, "read", writer))
+    print(*faults[:20], sep="\n")
+    return f"{len(faults)} programs and rows break a promise." if faults else 0
 
 
-def compare(trial, writer=None):
-    """Print the numbers of right results, and yield the broken ones. `writer`: the release whose rows were read."""
-    title, right = f"rows of {writer}" if writer else "programs", Counter()
-    for seed, present in enumerate(trial["present"]):
-        for name in present[0]:
-            are_right = {version: all(step[name] for step in results[seed]) for version, results in trial.items()}
-            right.update([*(version for version in trial if are_right[version]), "all"])
-            # 77ad1288 validates an indexed value when it reads it, and 8eb561a8 returns it as the index has it. No
-            # reader can do both, so a row must return as it did for its writer.
-            was_right = are_right[writer] if writer and f"find({name})" in present[0] else any(are_right.values())
-            if was_right and not are_right["present"]:
-                yield f"{title}, seed {seed}, {name}: {are_right}"
-    print(f"{title}: of {right['all']} fields and lookups, right with", {version: right[version] for version in trial})
+def compare_programs(title, before, present, allowed=("the same", "stopped", "changed as the changelog says")):
+    """Print how the programs have changed since the last release, and yield the changes that are not allowed."""
+    counts = Counter()
+    for seed, steps in enumerate(zip(before, present, strict=True)):
+        counts[change := change_of(*steps)] += 1
+        if change not in allowed:
+            yield f"{title}, seed {seed}: {change}"
+    print(f"{title}:", dict(counts.most_common()))
+
+
+def change_of(before, present):
+    """The worst that has happened to one program until its first error."""
+    change = "the same"
+    for old, new in zip(before, present, strict=True):
+        if "refusal" in new:
+            if not new["is_unchanged"]:
+                return "a refused put has changed the row"
+            return change if "refusal" in old or change != "the same" else "stopped"
+        if "refusal" in old:
+            return "an error has gone"
+        names = {name for name, value in old["fields"].items() if new["fields"][name] != value}
+        if faults := names - STAYS_AS_STORED | set(new["missed"]):
+            return f"changed silently: {sorted(faults)}"
+        if names:
+            change = "changed as the changelog says"
+    return change
+
+
+def check_rows(client, writer, own_reads):
+    """Read the rows of a release, store them again, and yield the faults. `own_reads`: the release's own results."""
+    recomputed = Counter()
+    for seed, own in enumerate(own_reads):
+        program = programs.Program(seed)
+        list(program.run())
+        prefix = f"{writer}-{seed}"
+        rows = program.collection(client, prefix, None)
+        for pair in client.get_prefix(f"{prefix}/@row/").kvs:
+            stored = json.loads(pair.value)
+            read = program.observe(rows)
+            if not (row := programs.attempt(rows.get, 1)):
+                yield f"rows of {writer}, seed {seed}: it does not open"
+                continue
+            faults = [f"{name} is not as stored" for name in program.fields if not is_as_stored(row, name, stored)]
+            faults += [f"the index of {name} misses it" for name in read["missed"]]
+            recomputed.update(name for name in read["wrong"] if name not in own["wrong"])
+            program.names["row"] = row
+            if (again := program.put(rows)) != read:
+                faults.append(f"get and put give {again}")
+            if rows.delete(1) is None or client.get_prefix(f"{prefix}/@index/").kvs:
+                faults.append("delete leaves a part of it")
+            yield from (f"rows of {writer}, seed {seed}: {fault}" for fault in faults)
+    print(f"rows of {writer}: it has corrected these fields at each read:", dict(recomputed.most_common()))
+
+
+def is_as_stored(row, name, stored):
+    value = getattr(row, name)
+    if name == "seen":  # Its serializer writes seconds.
+        return int(value.timestamp()) == stored[name]
+    if isinstance(value, datetime):
+        return value.isoformat() == datetime.fromisoformat(stored[name]).isoformat()
+    if isinstance(value, timedelta):
+        return value == msgspec.convert(stored[name], timedelta)
+    return json.loads(msgspec.json.encode(value)) == stored[name]
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Generated programs. Each release runs this file with its own package, and prints the results as JSON.
 
-python programs.py ENDPOINT FIRST_SEED LAST_SEED run|read WRITER
+python programs.py ENDPOINT FIRST_SEED LAST_SEED run|read WRITER [VALUES]
 """
 
 import json
@@ -44,15 +44,16 @@ class Program:
         self.names["today"] = lambda: self.day
         exec(PRELUDE + self.source, self.names)
 
-    def collection(self, client, name):
-        return client.collection(name, self.names["Row"], key="id", indexes=self.indexes)
+    def collection(self, client, name, values):
+        options = {"values": values} if values else {}
+        return client.collection(name, self.names["Row"], key="id", indexes=self.indexes, **options)
 
     def execute(self, statement, n=0):
         self.names["n"] = n
         exec(statement, self.names)
 
     def run(self, rows=None):
-        """Yields the results after each step: for each field, whether it is right. An exception makes all wrong."""
+        """Yields the result of each step's `put`."""
         dice, names = self.dice, self.names
         arguments = ", ".join(f"{name}={first}" for name, (_, first) in self.fields.items())
         self.execute(f"row = {'NewRow' if dice.random() < 0.15 else 'Row'}({arguments})")
@@ -68,23 +69,30 @@ class Program:
                 if trait.changes and dice.random() < 0.6 and (is_read or not trait.assigns_derived):
                     self.execute("\n".join(dice.choice(trait.changes)), dice.randint(1, 9))
             if rows is not None:
-                is_stored = attempt(lambda: rows.put(names["row"]) is None)
-                yield self.compare(rows if is_stored else None)
+                yield self.put(rows)
         self.day += timedelta(3)
 
-    def compare(self, rows):
+    def put(self, rows):
+        before = self.observe(rows)
+        try:
+            rows.put(self.names["row"])
+        except ValueError as error:
+            return {"refusal": str(error), "is_unchanged": self.observe(rows) == before}
+        return self.observe(rows)
+
+    def observe(self, rows):
+        """The row's fields, the names of those that their author does not expect, and the indexes that miss the row."""
         self.execute("\n".join(each.always for each in self.traits))
-        row, right = rows and attempt(rows.get, 1), self.names["right"]
-        results = {name: exact(getattr(row, name, ...)) == exact(getattr(right, name)) for name in self.fields}
-        for name in self.indexes:
-            found = rows and attempt(lambda name=name: rows.find(**{name: getattr(right, name)}))
-            results[f"find({name})"] = bool(found)
-        return results
+        row, right = attempt(rows.get, 1), self.names["right"]
+        fields = {name: exact(getattr(row, name, ...)) for name in self.fields}
+        wrong = [name for name in self.fields if fields[name] != exact(getattr(right, name))]
+        missed = [name for name in self.indexes if not (row and attempt(rows.find, **{name: getattr(row, name)}))]
+        return {"fields": fields, "wrong": wrong, "missed": missed}
 
 
-def attempt(function, *arguments):
+def attempt(function, *arguments, **keywords):
     try:
-        return function(*arguments)
+        return function(*arguments, **keywords)
     except ValueError:
         return None
 
@@ -92,18 +100,18 @@ def attempt(function, *arguments):
 def exact(value):
     """A text that shows types and zones. Pydantic has its own class for UTC."""
     if isinstance(value, datetime):
-        return value.isoformat(), isinstance(value.tzinfo, ZoneInfo)
+        return f"{value.isoformat()} {isinstance(value.tzinfo, ZoneInfo)}"
     return repr(value)
 
 
-def results(client, seed, action, writer):
+def results(client, seed, action, writer, values=None):
     """`run`: the results of all steps. `read`: those of a later read of the row that this writer has left."""
     program = Program(seed)
-    rows = program.collection(client, f"{writer}-{seed}")
+    rows = program.collection(client, f"{writer}-{seed}", values)
     if action == "run":
         return list(program.run(rows))
     list(program.run())
-    return [program.compare(rows)]
+    return program.observe(rows)
 
 
 if __name__ == "__main__":

@@ -61,6 +61,9 @@ def validated(name, annotation, first, assigned, result, hook=""):
     return Trait({name: (annotation, first)}, (change,), hook, indexed=name, is_for_models=not hook)
 
 
+# A field that is computed from the clock stays as it was stored. The changelog has the upgrade step.
+STAYS_AS_STORED = {"is_odd"}
+
 TRAITS = (
     plain("anything", "Any", "None", "(n, 'a')", "{n: Decimal(n)}", "{n}", "[UUID(int=n)]"),
     plain("zoned", "datetime", "datetime(2030, 1, 1, tzinfo=UTC)", "datetime(2030, n, 1, tzinfo=BERLIN)"),

@@ -20,7 +20,6 @@ import pydantic
 import pytest
 
 from ostraka.client import AsyncClient, unique
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Conflict, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -407,16 +406,17 @@ def test_another_serializer_of_an_indexed_field_is_refused_until_a_rewrite(clien
     ("before", "old_value", "after", "value"),
     [(str, "soon", date, date(2026, 3, 1)), (bool, True, str, "yes"), (AS_NUMBER, TOKEN, UUID, TOKEN)],
 )
-def test_rows_whose_indexed_field_does_not_fit_can_be_replaced(client, caplog, before, old_value, after, value):
+def test_rows_whose_indexed_field_does_not_fit_can_be_replaced(client, before, old_value, after, value):
     """Releases allow a new type, which looks just like the removal of a serializer."""
-    warn_once.cache_clear()
     older, old = version(client, "field", kind="model", field=before)
     older.put(old(id=1, field=old_value))
     orders, row = version(client, "field", kind="model", field=after)
     with pytest.raises(ValueError, match="is no valid"):
         orders.get(1)
+    with pytest.raises(Refused, match=r"a lookup would miss rows.*drop_index"):
+        orders.find(field=value)
     orders.put(row(id=2, field=value))
-    assert "lookups miss them" in caplog.text and ids(orders.find(field=value)) == [2]
+    assert ids(orders.find(field=value)) == [2]
     orders.put(row(id=1, field=value))
     assert ids(orders.find(field=value)) == [1, 2]
 
@@ -449,7 +449,7 @@ def test_a_model_whose_post_init_needs_its_fields_can_be_searched(client):
     assert carts.find(total=7) == [carts.get(1)] == [cart]
 
 
-def test_a_search_needs_the_stored_form_if_the_serializer_needs_other_fields(client, caplog):
+def test_a_search_is_refused_if_the_serializer_needs_other_fields(client):
     class Ticket(pydantic.BaseModel):
         id: Annotated[str, pydantic.AfterValidator(lambda text: text.rpartition(":")[2])]
         shop: str
@@ -458,10 +458,27 @@ def test_a_search_needs_the_stored_form_if_the_serializer_needs_other_fields(cli
         def with_shop(self, value):
             return f"{self.shop}:{value}"
 
-    warn_once.cache_clear()
     tickets = client.collection("orders", Ticket, key="id")
     tickets.put(ticket := Ticket(id="1", shop="a"))
-    assert list(tickets.scan()) == [ticket] == [tickets.get("a:1")] and "must give the stored form" in caplog.text
+    assert list(tickets.scan()) == [ticket] == [tickets.get("a:1")]
+    tickets.put(Ticket(id="2", shop="a"))
+    for call in (tickets.get, tickets.delete, lambda key: tickets.find(id=key)):
+        with pytest.raises(Refused, match="serializer needs other fields"):
+            call("1")
+
+
+def test_a_serializer_of_the_whole_model_that_keeps_the_key_allows_searches(client):
+    class Ticket(pydantic.BaseModel):
+        id: int
+        shop: str
+
+        @pydantic.model_serializer
+        def fields(self):
+            return {"id": self.id, "shop": self.shop}
+
+    tickets = client.collection("orders", Ticket, key="id")
+    tickets.put(ticket := Ticket(id=1, shop="a"))
+    assert tickets.find(id=1) == [ticket] and tickets.get(2) is None
 
 
 def test_a_wider_type_has_the_same_form(client):

@@ -73,8 +73,8 @@ def ids(visits):
 
 def test_it_deletes_the_rows_of_a_scan_and_their_entries(client, visits):
     for selection in (
-        {"prefix": 3},
-        {"start": 2, "end": 11, "reverse": True},
+        {"index": "id", "prefix": 3},
+        {"index": "id", "start": 2, "end": 11, "reverse": True},
         {"index": "time", "end": 95},
         {"index": "user", "prefix": None},
         {**BY_USER, "prefix": 7, "start": (7, 35)},
@@ -90,7 +90,7 @@ def test_it_deletes_the_rows_of_a_scan_and_their_entries(client, visits):
 
 
 def test_it_writes_nothing_to_an_empty_collection(client):
-    assert visits_of(client).delete_many(index="time", end=5) == visits_of(client).delete_many(end=5) == 0
+    assert visits_of(client).delete_many(index="time", end=5) == visits_of(client).delete_many(index="id", end=5) == 0
     assert not list(client.scan(prefix=""))
 
 
@@ -134,7 +134,7 @@ def test_it_continues_after_a_compaction(client, visits, before_commit):
         await client._wrapped.compact((await client._wrapped.put("other", "")).revision)
 
     before_commit(1, compact)
-    assert visits.delete_many(start=0) == ROWS
+    assert visits.delete_many(index="id", start=0) == ROWS
 
 
 def test_rows_need_not_fit_the_class(client, visits):
@@ -142,7 +142,7 @@ def test_rows_need_not_fit_the_class(client, visits):
     client.put(before_last, client.get(before_last).value.replace(b"2026-01-01", b"no date"))
     client.put(last, "no JSON")
     assert visits.delete_many(index="time", start=100) == 1  # The last row no longer has a time.
-    assert visits.delete_many(start=10) == 1
+    assert visits.delete_many(index="id", start=10) == 1
     assert ids(visits) == list(range(10))
 
 
@@ -195,7 +195,7 @@ def test_an_error_tells_how_far_it_came(visits, before_commit, error, uncertain)
 
     before_commit(2, fail)
     with pytest.raises(PartlyDeleted, match=f"has deleted {BATCH} rows") as raised:
-        visits.delete_many(start=0, reverse=True)
+        visits.delete_many(index="id", start=0, reverse=True)
     assert (raised.value.deleted, raised.value.uncertain, type(raised.value.__cause__)) == (BATCH, uncertain, error)
     assert ids(visits) == list(range(ROWS - BATCH))
 
@@ -207,8 +207,8 @@ async def test_a_cancellation_keeps_its_class(visits, before_commit, endpoint, k
     before_commit(2, cancel)
     async with AsyncClient(endpoint, keyspace=keyspace) as other:
         with pytest.raises(asyncio.CancelledError, match=f"{BATCH} rows, and perhaps up to {BATCH} others"):
-            await visits_of(other).delete_many(start=0)
-        assert await visits_of(other).delete_many(start=0) == ROWS - BATCH
+            await visits_of(other).delete_many(index="id", start=0)
+        assert await visits_of(other).delete_many(index="id", start=0) == ROWS - BATCH
 
 
 def test_a_batch_that_is_too_large_is_halved(visits, before_commit):
@@ -216,7 +216,7 @@ def test_a_batch_that_is_too_large_is_halved(visits, before_commit):
         raise TooLarge("the request is too large")
 
     before_commit(2, refuse)
-    assert visits.delete_many(start=0) == ROWS and visits.count(index="time") == 0
+    assert visits.delete_many(index="id", start=0) == ROWS and visits.count(index="time") == 0
 
 
 def test_a_transaction_deletes_all_rows_or_none(client, visits):

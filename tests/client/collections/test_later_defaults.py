@@ -1,12 +1,13 @@
 """One deploy adds an indexed field, and the next one gives it a default. The index has the older rows under null."""
 
+import json
+
 import pytest
 
 from ostraka.client import unique
 from ostraka.client.collections import reading
 from ostraka.client.collections.indexes import Indexes
-from ostraka.client.typed_json.advice import warn_once
-from ostraka.errors import Conflict, NoSpace
+from ostraka.errors import Conflict, NoSpace, Refused
 from tests.client.collections.counting import counted_requests
 from tests.client.typed_json.records import record
 from tests.virtual.cluster import virtual_cluster
@@ -20,7 +21,6 @@ BY_RANK = ("user", "rank")
 def cluster(tmp_path):
     with virtual_cluster(tmp_path, seed=1) as cluster:
         cluster.found(1)
-        warn_once.cache_clear()
         yield cluster
 
 
@@ -76,7 +76,7 @@ def test_a_stored_none_does_not_count_as_the_default(cluster, index, end):
 
 
 @pytest.mark.parametrize(("index", "end"), [("rank", 5), (BY_RANK, (7, 5))])
-def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, caplog, index, end):
+def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, index, end):
     store_older_rows(cluster.client(), "tasks", index)
     for command in (
         "user add root:secret",
@@ -91,7 +91,8 @@ def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, caplog, inde
     reader = cluster.client(user="ann", password="secret")
     rows, _ = deploy(reader, "tasks", index, rank=(int, 0))
     assert [READS[name](rows, {"index": index, "end": end}) for name in ("count", "page", "scan")] == [11] * 3
-    assert "call rewrite()" in caplog.text
+    with pytest.raises(Refused, match=r"can't be complete.*rewrite\(\)"):
+        rows.count(index=index, prefix=0 if index == "rank" else (7, 0))
     rows, _ = deploy(reader, "tasks", index, rank=(int, 9))
     assert rows.count(index=index, end=end) == 1
     if index == BY_RANK:  # A write would make the commit fail.
@@ -101,12 +102,21 @@ def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, caplog, inde
 
 
 @pytest.mark.parametrize("fields", [("rank",), BY_RANK])
-def test_a_default_that_a_unique_index_refuses_fails_no_lookup(cluster, caplog, fields):
+def test_a_default_that_a_unique_index_refuses_fails_only_its_lookup(cluster, fields):
     client = cluster.client()
     store_older_rows(client, "tasks", unique(*fields))
     rows, row = deploy(client, "tasks", unique(*fields), rank=(int, 0))
     assert rows.find(**dict(zip(fields, (7, 3)[-len(fields) :], strict=True))) == [row(id=10, user=7, rank=3)]
-    assert "call rewrite()" in caplog.text
+    with pytest.raises(Refused, match="can't be complete"):
+        rows.find(**dict(zip(fields, (7, 0)[-len(fields) :], strict=True)))
+
+
+def test_a_lookup_in_a_transaction_stores_the_defaults_that_decide_its_result(cluster):
+    client = cluster.client()
+    store_older_rows(client, "tasks", BY_RANK)
+    rows, _ = deploy(client, "tasks", BY_RANK, rank=(int, 0))
+    with client.transaction() as t:
+        assert len(rows.within(t).find(user=7, rank=0)) == 10
 
 
 def test_a_lookup_that_cannot_store_defaults_does_not_try_each_row(cluster, monkeypatch):
@@ -144,7 +154,7 @@ def repeated(client, lookup):
 @pytest.mark.parametrize("default", [0, lambda: 0], ids=["constant", "factory"])
 @pytest.mark.parametrize("fields", [("rank",), BY_RANK])
 @pytest.mark.parametrize("keyspace", ["", "sharded"])
-def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, caplog, keyspace, fields, default):
+def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, keyspace, fields, default):
     if keyspace:
         cluster.run("keyspace", "create", keyspace, "--sharded")
     client = cluster.client(keyspace=keyspace)
@@ -159,7 +169,6 @@ def test_rows_with_none_cost_a_repeated_lookup_nothing(cluster, caplog, keyspace
     lookups = [lambda: rows.find(**values), find_in_transaction]
     with_none = [repeated(client, lookup) for lookup in lookups]
     assert with_none[0] == ([row(id=-1, user=7, rank=3)], 3 if keyspace else 2)
-    assert "rows of tasks that have None" in caplog.text and "rewrite(" in caplog.text
     optional.put_many(optional_row(id=number, user=7, rank=1) for number in range(120))
     assert [repeated(client, lookup) for lookup in lookups] == with_none
 
@@ -210,9 +219,11 @@ def test_a_row_that_did_not_fit_is_found_after_its_correction(cluster):
     deploy(client, "tasks", BY_RANK, rank=int)[0].build_indexes()
     rows, row = deploy(client, "tasks", BY_RANK, note=int, rank=(int, 0))
     rows.put(row(id=9, user=8, note=0))
-    assert repeated(client, lambda: rows.find(user=7, rank=0)) == ([], 2)
-    loose.put(loose_row(id=1, user=7, note=1))
-    assert rows.find(user=7, rank=0) == [row(id=1, user=7, note=1)]
+    assert rows.find(user=7, rank=1) == []
+    with pytest.raises(Refused, match=r"can't be complete.*old_class"):
+        rows.find(user=7, rank=0)
+    loose.put_many(loose_row(id=number, user=7, note=1) for number in range(5))
+    assert rows.find(user=7, rank=0) == [row(id=number, user=7, note=1) for number in range(5)]
 
 
 def test_an_older_snapshot_does_not_trust_what_a_later_lookup_has_seen(cluster):
@@ -271,7 +282,8 @@ def test_a_lookup_tries_one_row_while_the_database_is_full_and_all_afterwards(cl
 
     with monkeypatch.context() as patch:
         patch.setattr(Indexes, "complete_row", refuse)
-        rows.count(index=BY_RANK, prefix=(7, 0))
+        with pytest.raises(Refused, match="can't be complete"):
+            rows.count(index=BY_RANK, prefix=(7, 0))
     assert len(tried) == 1
     assert rows.count(index=BY_RANK, prefix=(7, 0)) == 10
 
@@ -282,7 +294,8 @@ def test_duplicate_defaults_are_not_tried_until_their_value_is_free(cluster):
     older.put_many(row(id=number, user=7) for number in range(50))
     deploy(client, "tasks", unique(*BY_RANK), rank=int)[0].build_indexes()
     rows, _ = deploy(client, "tasks", unique(*BY_RANK), rank=(int, 0))
-    [owner], requests = repeated(client, lambda: rows.find(user=7, rank=0))
-    assert requests < 20
-    rows.delete(owner.id)
-    assert len(rows.find(user=7, rank=0)) == 1
+    assert repeated(client, lambda: rows.find(user=7, rank=1))[1] < 30
+    [owner] = (pair for pair in client.get_prefix("tasks/@row/").kvs if b"rank" in pair.value)
+    rows.delete(json.loads(owner.value)["id"])
+    rows.find(user=7, rank=1)
+    assert sum(b"rank" in pair.value for pair in client.get_prefix("tasks/@row/").kvs) == 1

@@ -1,15 +1,14 @@
-"""Lookups take keywords in any order. Errors and warnings show fields and values as the program wrote them."""
+"""Lookups take keywords in any order. Errors show fields and keys as the program wrote them."""
 
 from dataclasses import dataclass
 from datetime import date
 
 import msgspec
-import pydantic
 import pytest
 
 from ostraka.client import unique
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Refused
+from tests.client.typed_json.records import KINDS, record
 from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.medium
@@ -57,7 +56,7 @@ class Member(msgspec.Struct, rename="camel"):
     day: date | None = None
 
 
-def test_already_exists_names_fields_and_values(client):
+def test_already_exists_names_fields_and_keys_but_no_values(client):
     def refusal(write, row):
         with pytest.raises(AlreadyExists) as raised:
             write(row)
@@ -69,7 +68,7 @@ def test_already_exists_names_fields_and_values(client):
         "members has the row full_name='bob smith' already: use put() to replace it"
     )
     assert refusal(members.put, Member("Zoë 100%", 2, "b#b@example.com")) == (
-        "the rows 'bob smith' and 'Zoë 100%' of members can't have the same mail_address: 'b#b@example.com'"
+        "the rows 'bob smith' and 'Zoë 100%' of members can't have the same mail_address"
     )
 
     day = date(2026, 3, 1)
@@ -78,26 +77,19 @@ def test_already_exists_names_fields_and_values(client):
     visits.insert(Member("bob smith", -20, day=day))
     assert "the row club=-20, full_name='bob smith' already" in refusal(visits.insert, Member("bob smith", -20))
     assert refusal(visits.insert, Member("ann", -20, day=day)) == (
-        "the rows (-20, 'bob smith') and (-20, 'ann') of visits can't have the same club and day: (-20, '2026-03-01')"
+        "the rows (-20, 'bob smith') and (-20, 'ann') of visits can't have the same club and day"
     )
     visits.insert(Member("bob smith", 4200))
-    with pytest.raises(Refused, match=r"\(4200, 'bob smith'\) of visits can't have the same full_name: 'bob smith'"):
+    with pytest.raises(Refused, match=r"\(4200, 'bob smith'\) of visits can't have the same full_name; correct"):
         client.collection("visits", Member, key=key, indexes=[unique("full_name")]).build_indexes()
 
 
-class User(pydantic.BaseModel):
-    name: str
-    boss: str = ""
-
-
-def test_a_model_in_place_of_a_search_value_is_logged(client, caplog):
-    users = client.collection("users", User, key="name", indexes=["boss"], values="exact")
-    users.put(bob := User(name="bob"))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_row_in_place_of_a_search_value_is_refused(client, kind):
+    user = record(kind, name=str, boss=str)
+    users = client.collection("users", user, key="name", indexes=["boss"])
+    users.put(bob := user(name="bob", boss="secret"))
     for call, name in ((users.delete, "name"), (users.get, "name"), (lambda row: users.find(boss=row), "boss")):
-        warn_once.cache_clear()
-        caplog.clear()
-        assert not call(bob)
-        assert f"the search value for User.{name} is a whole User" in caplog.text
-    warn_once.cache_clear()
-    caplog.clear()
-    assert users.delete("bob") == bob and "search value" not in caplog.text
+        with pytest.raises(ValueError, match=rf"is a whole \w+: give the value of a field, as in row.{name}$"):
+            call(bob)
+    assert users.delete("bob") == bob

@@ -1,14 +1,13 @@
-"""`delete_many` spares rows whose time may be local, warns of unnamed fields, and works in a full database."""
+"""Selections refuse to mix times with and without a zone. `delete_many` needs named fields, and no free space."""
 
 import ast
-import time
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
+from itertools import product
 
 import pytest
 
-from ostraka.client.typed_json.advice import warn_once
-from ostraka.errors import NoSpace
+from ostraka.errors import NoSpace, PartlyDeleted
 from tests.client.typed_json.records import record
 from tests.releases import BLOCK, ROOT
 from tests.virtual.cluster import virtual_cluster
@@ -39,70 +38,56 @@ def client(tmp_path):
         yield cluster.client()
 
 
-@pytest.fixture
-def set_zone():
-    with pytest.MonkeyPatch.context() as patch:
-
-        def set_zone(zone):
-            patch.setenv("TZ", zone)
-            time.tzset()
-
-        yield set_zone
-    time.tzset()
-
-
-def warnings_in(caplog):
-    return [each.getMessage() for each in caplog.records if each.name == "ostraka.client"]
-
-
 def utc(moment):
     return moment.replace(tzinfo=UTC)
 
 
-@pytest.mark.parametrize("options", [{"key": "token", "indexes": ["last_used"]}, {"key": ("last_used", "token")}])
-def test_fresh_logins_with_local_times_stay(client, set_zone, caplog, options):
-    set_zone("EST5")
-    warn_once.cache_clear()
-    logins = client.collection("logins", Login, **options, values="exact")
-    logins.put_many(Login(str(number), datetime.now()) for number in range(10))
-    logins.put(Login("old", datetime.now() - 2 * HOUR))
-    for deleted in (1, 0):
-        assert logins.delete_many(index="last_used", end=datetime.now(UTC) - HOUR) == deleted
-    assert logins.count() == 10
-    [warning] = warnings_in(caplog)
-    assert "last_used" in warning and "time zone" in warning and "datetime.now(UTC)" in warning
+CALLS = (
+    lambda rows, selection: rows.count(**selection),
+    lambda rows, selection: len(list(rows.scan(**selection))),
+    lambda rows, selection: len(rows.page(5, **selection).items),
+    lambda rows, selection: rows.delete_many(**selection),
+)
 
 
-def test_a_row_is_deleted_only_if_both_readings_of_a_time_select_it(client, set_zone):
-    twice = datetime(2026, 10, 25, 2, 30)  # In Berlin, this is 0:30 and 1:30 in UTC.
-    berlin = "CET-1CEST,M3.5.0,M10.5.0/3"
-    cases = [
-        ("EST5", NOON, {"end": utc(NOON + 5 * HOUR)}, 0),
-        ("EST5", NOON, {"end": utc(NOON + 6 * HOUR)}, 1),
-        ("EST5", NOON, {"start": utc(NOON)}, 1),
-        ("EST5", NOON, {"start": utc(NOON + HOUR)}, 0),
-        ("EST5", utc(NOON), {"start": NOON}, 0),
-        ("EST5", utc(NOON), {"start": NOON - 5 * HOUR}, 1),
-        ("EST5", NOON, {"end": NOON + HOUR}, 1),
-        ("EST5", utc(NOON), {"end": utc(NOON + HOUR)}, 1),
-        ("JST-9", utc(NOON), {"end": NOON + 9 * HOUR}, 0),
-        ("JST-9", utc(NOON), {"end": "2026-03-01T21:00:01"}, 1),
-        ("JST-9", utc(NOON + 4 * HOUR), {"end": date(2026, 3, 2)}, 0),
-        ("JST-9", NOON, {"start": utc(NOON)}, 0),
-        ("JST-9", NOON, {"end": utc(NOON + HOUR)}, 1),
-        ("JST-9", utc(NOON), {"start": datetime.min, "end": datetime.max}, 1),
-        ("UTC0", NOON, {"start": utc(NOON), "end": utc(NOON + HOUR)}, 1),
-        (berlin, twice, {"start": utc(twice - 1.5 * HOUR)}, 0),
-        (berlin, utc(twice - 1.5 * HOUR), {"end": twice}, 0),
-        ("EST5EDT,M3.2.0,M11.1.0", datetime(2026, 11, 1, 1, 30), {"end": utc(datetime(2026, 11, 1, 6))}, 0),
-    ]
-    for number, (zone, last_used, bounds, deleted) in enumerate(cases):
-        set_zone(zone)
-        for fields in (("last_used",), ("token", "last_used")):
-            logins = client.collection(f"{number}-{len(fields)}", Login, key="token", indexes=[fields], values="exact")
-            logins.put(Login("a", last_used))
-            selection = {name: ("a", bound)[-len(fields) :] for name, bound in bounds.items()}
-            assert logins.delete_many(index=fields, **selection) == deleted, cases[number]
+@pytest.mark.parametrize("fields", [("last_used",), ("token", "last_used")])
+@pytest.mark.parametrize("is_key", [False, True])
+def test_a_bound_has_a_zone_only_if_the_rows_have_one(client, fields, is_key):
+    options = {"key": fields} if is_key else {"key": "token", "indexes": [fields]}
+
+    def selection(**bounds):
+        return {"index": fields} | {name: ("a", bound)[-len(fields) :] for name, bound in bounds.items()}
+
+    for number, (last_used, wrong_bounds, right_end, advice) in enumerate(
+        (
+            (NOON, [utc(NOON + HOUR), utc(NOON - HOUR), "2026-03-02T00:00:00Z"], date(2026, 3, 2), "rewrite"),
+            (utc(NOON), [NOON + HOUR, NOON - HOUR, date(2026, 3, 2), "2026-03-02"], utc(NOON + HOUR), "UTC"),
+        )
+    ):
+        logins = client.collection(f"logins{number}", Login, **options)
+        assert logins.count(**selection(end=wrong_bounds[0])) == 0  # No row shows its kind yet.
+        logins.put(Login("a", last_used))
+        for call, name, bound in product(CALLS, ("start", "end"), wrong_bounds):
+            with pytest.raises(ValueError, match=f"last_used has a time zone.*{advice}"):
+                call(logins, selection(**{name: bound}))
+        with pytest.raises(ValueError, match="time zone"), client.transaction() as t:
+            logins.within(t).count(**selection(end=wrong_bounds[0]))
+        assert logins.count(**selection(start=datetime.min, end=datetime.max)) == 1
+        assert [call(logins, selection(end=right_end)) for call in CALLS] == [1] * 4
+
+
+def test_a_deletion_checks_the_zone_of_each_row(client, monkeypatch):
+    logins = client.collection("logins", Login, key="token", indexes=["last_used"])
+    logins.put_many([Login("a", utc(NOON - HOUR)), Login("b", NOON), Login("c", utc(NOON + HOUR))])
+    selection = {"index": "last_used", "end": utc(NOON + 2 * HOUR)}
+    with pytest.raises(ValueError, match="time zone"):
+        logins.delete_many(**selection)
+    assert logins.count() == 3
+    monkeypatch.setattr("ostraka.client.collections.bulk.BATCH_READS", 1)
+    with pytest.raises(PartlyDeleted, match=r"has deleted 1 rows, and no others.*time zone"):
+        logins.delete_many(**selection)
+    logins.rewrite("zones", lambda login: Login(login.token, utc(login.last_used)))
+    assert logins.delete_many(**selection) == 2
 
 
 def visits_of(client):
@@ -111,7 +96,7 @@ def visits_of(client):
     return visits
 
 
-def test_a_field_that_is_compared_but_not_named_is_logged_before_the_deletion(client, caplog):
+def test_a_field_that_is_compared_but_not_named_is_refused(client):
     for selection, compared, spelling in (
         ({"end": 1003}, "end=1003 with id", "index='id'"),
         ({"start": 0, "end": 1003}, "start=0 and end=1003 with id", "index='time'"),
@@ -122,18 +107,15 @@ def test_a_field_that_is_compared_but_not_named_is_logged_before_the_deletion(cl
         ({"index": "user", "end": (7, 1003)}, "end=(7, 1003) with (user, time)", "index=('user', 'time')"),
     ):
         visits = visits_of(client)
-        caplog.clear()
-        selected = visits.count(**selection)
-        with pytest.raises(ZeroDivisionError), pytest.MonkeyPatch.context() as patch:
-            patch.setattr("ostraka.client.collections.bulk.BulkDelete.run", lambda _: 1 / 0)
-            with client.transaction() as t:
-                visits.within(t).delete_many(**selection)
-        [warning] = warnings_in(caplog)
-        assert f"compares {compared}." in warning and spelling in warning
-        assert visits.delete_many(**selection) == selected > 0 and len(warnings_in(caplog)) == 1
+        with pytest.raises(ValueError, match="nothing was deleted") as raised:
+            visits.delete_many(**selection)
+        assert f"would compare {compared}." in str(raised.value) and spelling in str(raised.value)
+        with pytest.raises(ValueError, match="nothing was deleted"), client.transaction() as t:
+            visits.within(t).delete_many(**selection)
+        assert visits.count() == 10
 
 
-def test_named_fields_are_not_logged(client, caplog):
+def test_named_fields_are_accepted(client):
     for selection in (
         {"index": "id", "end": 3},
         {"index": "time", "end": 1003},
@@ -142,7 +124,6 @@ def test_named_fields_are_not_logged(client, caplog):
     ):
         assert visits_of(client).delete_many(**selection) == 3
     assert visits_of(client).delete_many(index="user", prefix=7) == 10
-    assert not warnings_in(caplog)
 
 
 def fill(client):

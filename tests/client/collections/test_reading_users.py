@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from ostraka.client.typed_json.advice import warn_once
+from ostraka.errors import Refused
 from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.medium
@@ -43,21 +43,19 @@ def users(tmp_path):
             "auth enable",
         ):
             cluster.run(*command.split())
-        warn_once.cache_clear()
         yield [tasks_of(cluster.client(user=name, password="secret")) for name in ("root", "ann")]
 
 
 def test_an_end_does_not_take_a_varying_default_for_none(users):
     _, reader = users
     assert {each.id for each in reader.scan(index="rank", end=6)} == {1, 2}
-    assert {each.id for each in reader.scan(index="rank", end=4)} == {2}
 
 
-def test_a_reader_learns_that_its_lookups_can_miss_rows(users, caplog):
+def test_a_lookup_is_refused_only_if_it_would_be_wrong(users):
     writer, reader = users
-    reader.find(rank=5)
-    assert "a lookup by rank can miss" in caplog.text and "rewrite()" in caplog.text
+    for lookup in (lambda: reader.find(rank=5), lambda: reader.count(index="rank", end=4)):
+        with pytest.raises(Refused, match=r"a lookup by rank can't be complete.*rewrite\(\)"):
+            lookup()
+    assert reader.find(rank=3) == [Task(2, 3)] and reader.get(1) == Task(1, 5)
     writer.rewrite("ranks")
-    warn_once.cache_clear()
-    caplog.clear()
-    assert reader.find(rank=5) == [Task(1, 5)] and "can miss" not in caplog.text
+    assert reader.find(rank=5) == [Task(1, 5)] and reader.count(index="rank", end=4) == 1

@@ -7,7 +7,7 @@
 - `bulk`          writes and deletions of many rows;
 - `rewrite`       the online rewrite of all rows;
 - `ranges`        the keys that a selection covers; `search_fields` converts its values;
-- `slips`         selections that look like mistakes;
+- `slips`         selections that look like mistakes; `zones` compares the time zones of bounds and rows;
 - `row_types`     dataclasses, msgspec's Structs and pydantic's models as JSON;
 - `keys`          an encoding of values that keeps their order.
 """

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import logging
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
@@ -25,8 +24,9 @@ from ostraka.client.collections.new_rows import NewRows
 from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
-from ostraka.client.collections.row_types import Names, Row, RowType, as_tuple
-from ostraka.client.collections.slips import advice_on_bound, advice_on_names, compared_fields, refuse_wide_deletion
+from ostraka.client.collections.row_types import Names, Row, RowType
+from ostraka.client.collections.slips import refuse_idle_bounds, refuse_unnamed_fields, refuse_wide_deletion
+from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
@@ -39,8 +39,6 @@ from ostraka.model.shapes import get_field
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
-
-log: Final = logging.getLogger("ostraka.client")
 
 READ_ROWS: Final = 100  # Rows that are read at a time.
 
@@ -131,7 +129,7 @@ class AsyncCollection(Generic[Row]):
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._new_rows: Final = NewRows(client, self._indexes)
         self._building = asyncio.Lock()
-        self._warned: Final[set[tuple[bytes, str]]] = set()  # A slip gets one warning for each index.
+        self._zones: Final = ZoneCheck(client, self._indexes.row_prefix)
         self._transaction: AsyncTransaction | None = None
         self._reader = self._reader_in(None)
         forks.register(self)
@@ -155,7 +153,7 @@ class AsyncCollection(Generic[Row]):
         if not self._indexes.is_key_checked:
             # In the program's transaction, these reads would cause conflicts.
             async with self._client.transaction() as t:
-                await self._indexes.check_forms(t)
+                await self._indexes.check_lookup(t)
         return None
 
     async def put(self, row: Row) -> None:
@@ -262,15 +260,15 @@ class AsyncCollection(Generic[Row]):
         for encoded in spellings:
             if (stored := await t._value(self._indexes.row_prefix + encoded)) is not None:
                 return encoded, stored
-        await self._indexes.check_forms(t)
+        await self._indexes.check_lookup(t)
         return None
 
     async def delete_many(self, **selection: Unpack[Selection]) -> int:
         """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
-        Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it logs a warning.
-        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. Raises
-        ValueError without `prefix`, `start` or `end`, and PartlyDeleted, which tells how many rows are deleted.
+        Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
+        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
+        error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
         bulk = self._bulk_delete(selection)
@@ -381,19 +379,11 @@ class AsyncCollection(Generic[Row]):
         ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
         if deletes:
             refuse_wide_deletion(selection, fields, ranges)
-            named = as_tuple(selection["index"]) if "index" in selection else ()
-            compared = compared_fields(selection, fields)
-            if len(named) != len(compared):
-                firsts = [self._type.searched[declared.fields[0].name].name for declared in self._indexes.declared]
-                self._warn(base, f"{named} {compared}", advice_on_names(selection, named, compared, firsts))
-        for bound in ranges.idle_bounds:
-            self._warn(base, bound, advice_on_bound(selection, bound, len(fields)))
+            firsts = [self._type.searched[declared.fields[0].name].name for declared in self._indexes.declared]
+            refuse_unnamed_fields(selection, fields, firsts)
+        else:
+            refuse_idle_bounds(selection, fields, ranges)
         return ranges
-
-    def _warn(self, base: bytes, slip: str, advice: str) -> None:
-        if (base, slip) not in self._warned:
-            self._warned.add((base, slip))
-            log.warning("%s: %s", self.name, advice)
 
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
@@ -439,7 +429,8 @@ class AsyncCollection(Generic[Row]):
             entries = ranges.scan(t, after, reverse, page)
             await self._indexes.load_for_lookup(t, entries, page)
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index, ranges):
-                await self._indexes.check_forms(t, index.fields)
+                await self._indexes.check_lookup(t, index.fields)
+                await self._zones.check(ranges)
                 return _Selected(t, index, ranges, entries)
         return await self._select_checked(index, ranges, after, reverse, page)
 
@@ -460,7 +451,8 @@ class AsyncCollection(Generic[Row]):
         if t is not None and index is not None and await self._reader.complete_index(t, index, ranges):
             t = await self._reading_transaction(index)
         if t is not None and (index is not None or (ranges.has_values and not self._indexes.is_key_checked)):
-            await self._indexes.check_forms(t, () if index is None else index.fields)
+            await self._indexes.check_lookup(t, () if index is None else index.fields)
+        await self._zones.check(ranges)
         return t
 
     def _index_for(self, names: Names) -> IndexSchema | None:

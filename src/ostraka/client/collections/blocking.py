@@ -153,9 +153,9 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
     def delete_many(self, **selection: Unpack[Selection]) -> int:
         """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
-        Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it logs a warning.
-        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. Raises
-        ValueError without `prefix`, `start` or `end`, and PartlyDeleted, which tells how many rows are deleted.
+        Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
+        A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
+        error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
         bulk = self._wrapped._bulk_delete(selection)

@@ -14,12 +14,12 @@ from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
-from ostraka.client.collections.keys import KeyField, lacks_field
+from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.ranges import PairScan, Ranges
 from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
 
 log: Final = logging.getLogger("ostraka.client")
@@ -71,7 +71,7 @@ class _Bulk:
         try:
             yield
         except BaseException as error:
-            if not self._commits:
+            if not self._commits or (isinstance(error, ZoneMismatch) and not self._taken):
                 raise
             done = self.done
             uncertain = self._taken - done
@@ -215,8 +215,10 @@ class BulkDelete(_Bulk):
                 t._set(entry.key, None)
                 if not self._has_warned:
                     self._has_warned = True
-                    row_key = self._indexes.row_prefix + entry.value
-                    log.warning("the row %r was deleted without its indexes: rebuild them with drop_index()", row_key)
+                    log.warning(
+                        "a row of %s was deleted without its indexes: rebuild them with drop_index()",
+                        self._indexes.name,
+                    )
 
     async def _is_selected(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes) -> bool:
         """True if a row exists in this transaction, and belongs to the selection. It need not fit the class."""
@@ -225,27 +227,20 @@ class BulkDelete(_Bulk):
         if row is None:
             return False
         if index is None:
-            return self._is_certain(stored_key, self._indexes.key, row)
+            return self._is_certain(stored_key, row)
         if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
             row = await self._indexes.complete_row(t, stored_key) or row
         try:
             entry = self._indexes.entry(index, key, row)
         except ValueError:  # A plain put has replaced the row, and left its entry.
             return False
-        return entry in self._ranges and self._is_certain(entry, index.fields, row)
+        return entry in self._ranges and self._is_certain(entry, row)
 
-    def _is_certain(self, key: bytes, fields: Sequence[KeyField], row: bytes) -> bool:
-        """False if a row, or its entry, lies in the ranges only because of the encoding."""
-        if not self._ranges.has_kinds_of_bounds(key):
-            return False
-        if self._ranges.excludes_in_local_time(fields, row):
-            names = " or ".join(field.name for field in fields if field.kind == "time")
-            warn_once(
-                f"{self._indexes.name}: delete_many keeps rows that it would not select if times were local, since "
-                f"only one of {names} and the bound has a time zone: use datetime.now(UTC) for both"
-            )
-            return False
-        return True
+    def _is_certain(self, key: bytes, row: bytes) -> bool:
+        """False if a row, or its entry, lies in the ranges only because of the encoding. Raises ZoneMismatch."""
+        for bound in self._ranges.time_bounds:  # `ZoneCheck` has seen only two rows, and a deletion is final.
+            require_same_kind(bound, row)
+        return self._ranges.has_kinds_of_bounds(key)
 
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps up to {uncertain} others" if uncertain else "no others"

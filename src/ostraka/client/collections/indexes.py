@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ostraka.client.collections.keys import KeyField, encode_key, key_as_text, lacks_field, values_of
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
+from ostraka.client.collections.search_fields import Unsearchable
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
@@ -109,8 +110,8 @@ class IndexEntries:
         # In an incomplete unique index, the entry may belong to another row with the same values.
         if old is not None and (index.state == "ready" or await t._value(old) == key):
             writes[old] = None
-        if new is not None and row is not None:
-            await self._require_unused(t, index, new, key, row)
+        if new is not None:
+            await self._require_unused(t, index, new, key)
             writes[new] = key
         return writes
 
@@ -123,13 +124,11 @@ class IndexEntries:
             raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
         return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
 
-    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes, row: bytes) -> None:
+    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
         if index.unique and (owner := await t._value(entry)) is not None and owner != key:
             fields = " and ".join(self._field_names.get(field.name, field.name) for field in index.fields)
-            values = tuple(values_of(index.fields, msgspec.json.decode(row)))
             raise AlreadyExists(
-                f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}: "
-                f"{values[0] if len(values) == 1 else values!r}"
+                f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}"
             )
 
 
@@ -142,6 +141,7 @@ class Indexes(IndexEntries):
         self._type: Final = row_type
         self.key: Final = row_type.key
         self._checked: Final[dict[str, int]] = {}  # Fields in the right form, with the revision of the schema then.
+        self._unsearchable: Final[dict[str, str]] = {}  # Those of them that allow only writes, with the reason.
         self._forms_key: Final = name.encode() + key_layouts.FORMS
         self._first_validated = 0  # The revision at which that key was created; 0: it is not known to exist.
         self._last_unvalidated = 0  # A revision at which it was missing.
@@ -172,7 +172,7 @@ class Indexes(IndexEntries):
     @property
     def is_key_checked(self) -> bool:
         """True if the key is known to have its stored form, which never changes."""
-        return all(field.name in self._checked for field in self.key)
+        return all(field.name in self._checked and field.name not in self._unsearchable for field in self.key)
 
     async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
         """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
@@ -185,8 +185,24 @@ class Indexes(IndexEntries):
                 pairs, is_last = await next_step(own, self.row_prefix, None, SAMPLE_ROWS)
             rows = [(pair.value, await self.is_validated(pair.mod_revision)) for pair in pairs]
             for name in names:
-                if (self._type.check_form(name, rows) or not is_last) and revision != UNCOMMITTED:
+                try:
+                    is_known = self._type.check_form(name, rows) or not is_last
+                    self._unsearchable.pop(name, None)
+                except Unsearchable as error:
+                    is_known = True
+                    self._unsearchable[name] = str(error)
+                if is_known and revision != UNCOMMITTED:
                     self._checked[name] = revision
+
+    async def check_lookup(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
+        """As `check_forms`, but also raise Refused if a lookup by these fields, or else by the key, would miss rows."""
+        names = [field.name for field in fields or self.key]
+        for name in self._unsearchable.keys() & names:
+            self._checked.pop(name, None)  # The rows may have been replaced meanwhile.
+        await self.check_forms(t, fields)
+        for name in names:
+            if name in self._unsearchable:
+                raise Refused(self._unsearchable[name])
 
     def _unchecked(self, t: AsyncTransaction, fields: Sequence[KeyField]) -> list[str]:
         """The names of those among the key's fields and these whose form is not known to be right."""
@@ -334,15 +350,13 @@ class Indexes(IndexEntries):
     async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> None:
         keys = [row.key.removeprefix(self.row_prefix) for row in rows]
         entries = []
-        documents = []
         for key, row in zip(keys, rows, strict=True):
             completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
-            documents.append(completed or row.value)
-            entries.append(self.entry(index, key, documents[-1]))
+            entries.append(self.entry(index, key, completed or row.value))
         if index.unique:
             await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
-        for entry, key, document in zip(entries, keys, documents, strict=True):
-            await self._require_unused(t, index, entry, key, document)
+        for entry, key in zip(entries, keys, strict=True):
+            await self._require_unused(t, index, entry, key)
             t._set(entry, key)
 
     async def begin_drop(self, t: AsyncTransaction, name: str) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import MAXYEAR, MINYEAR, UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, Literal
 from urllib.parse import unquote
@@ -21,6 +21,7 @@ import msgspec
 MAX_KEY_BYTES: Final = 2048  # Maximum size of a row's encoded key, and of its encoded values for one index.
 EXPONENT_BIAS: Final = 500
 NULL: Final = b"a#"  # The encoding of None, which sorts first.
+TIME: Final = b"t:"  # The beginning of each encoded time.
 
 Kind = Literal["json", "number", "time"]
 """The meaning of a field's strings: JSON has no type for times and exact decimals."""
@@ -60,9 +61,7 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
             encoded += f"{_encode(field.kind, value)}#".encode()
         except (ArithmeticError, ValueError):
             expected = "a string, a number or a bool" if field.kind == "json" else f"a finite {field.kind}"
-            raise ValueError(
-                f"{field.name} is in a key or index, so it must be {expected}, not {value!r:.80}"
-            ) from None
+            raise ValueError(f"{field.name} is in a key or index, so it must be {expected}") from None
         if len(encoded) > MAX_KEY_BYTES:
             raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
     return encoded
@@ -105,13 +104,13 @@ def json_type(encoded: bytes) -> bytes:
     return b"n" if encoded.startswith((b"m", b"p")) else encoded[:1]
 
 
-def read_as_local(time: Any, other: Any, fold: int) -> Any:
-    """A time's JSON in the local zone, if it has no zone and the other time has one. Other values stay as they are."""
-    with suppress(TypeError, ValueError, OverflowError):  # It is no time, or as extreme as `datetime.min`.
+def has_zone(time: Any) -> bool | None:
+    """True if a time's JSON has a zone. None: it is no time, or as extreme as `datetime.min`, so no zone matters."""
+    with suppress(TypeError, ValueError):
         parsed = datetime.fromisoformat(time)
-        if parsed.tzinfo is None and datetime.fromisoformat(other).tzinfo is not None:
-            return parsed.replace(fold=fold).astimezone().isoformat()
-    return time
+        if MINYEAR < parsed.year < MAXYEAR:
+            return parsed.tzinfo is not None
+    return None
 
 
 def seconds_of(duration: str) -> Decimal:

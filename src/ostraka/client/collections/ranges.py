@@ -7,14 +7,12 @@ a field, by their *ranks*: the keys that they would have with numbers.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-import msgspec
-
-from ostraka.client.collections.keys import NULL, KeyField, encode_key, in_order, read_as_local, values_of
+from ostraka.client.collections.keys import NULL, TIME, encode_key, has_zone, in_order
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
@@ -22,6 +20,14 @@ from ostraka.client.transactions import AsyncTransaction
 from ostraka.model.shapes import SCALARS
 
 SORTED_PAGE_KEYS: Final = 500  # Keys that are read at a time, if the client sorts them.
+
+
+class TimeBound(NamedTuple):
+    """A time in a `start` or `end`."""
+
+    field: SearchField
+    has_zone: bool
+    prefix: bytes  # The common prefix of the keys whose time is compared with it.
 
 
 class PairScan:
@@ -77,6 +83,17 @@ class Ranges:
             self._bounds = sorted(
                 (base + spelling, prefix_end(base + spelling)) for spelling in spellings(fields, prefix)
             )
+        self._exact_bounds: Final = self._bounds  # Without `assume_default`.
+        self.time_bounds: Final = [
+            time for bound in (start, end) if bound is not None for time in self._times_in(bound, fixed_count)
+        ]
+
+    def _times_in(self, bound: Any, fixed_count: int) -> Iterator[TimeBound]:
+        prefix = self._base
+        for field, form in zip(self._fields, _stored_forms(self._fields, bound, fixed_count), strict=False):
+            if field.stored.kind == "time" and (zoned := has_zone(form)) is not None:
+                yield TimeBound(field, zoned, prefix + TIME)
+            prefix += encode_key([field.stored], [form])
 
     def _set_bounds(self) -> None:
         base = self._base
@@ -135,6 +152,11 @@ class Ranges:
         rank = self._rank(key)
         return any(start <= rank < end for start, end in self._bounds)
 
+    def selects(self, key: bytes) -> bool:
+        """As `in`, but null never stands for a default: see `assume_default`."""
+        rank = self._rank(key)
+        return any(start <= rank < end for start, end in self._exact_bounds)
+
     def has_kinds_of_bounds(self, key: bytes) -> bool:
         """False if a bound is compared with a value of another kind in this key, such as a date with a number.
 
@@ -150,35 +172,6 @@ class Ranges:
                 if rank != bound_rank:
                     break  # This field decides, so the later ones are not compared.
         return True
-
-    def excludes_in_local_time(self, fields: Sequence[KeyField], row: bytes) -> bool:
-        """True if a selected row is outside a bound when a time without a zone is local time, instead of UTC.
-
-        This applies only where one side has a zone and the other has none. `fields`: those of the stored index or key.
-        """
-        if not self._has_bounds or all(field.kind != "time" for field in fields):
-            return False
-        with suppress(ValueError, msgspec.DecodeError):  # A plain put has replaced the row.
-            values = values_of(fields, msgspec.json.decode(row, type=dict))
-            for fold in (0, 1):  # When clocks are set back, a local time occurs twice.
-                if self._start is not None and self._precedes_locally(values, self._start, fold):
-                    return True
-                if self._end is not None and not self._precedes_locally(values, self._end, fold):
-                    return True
-        return False
-
-    def _precedes_locally(self, values: Sequence[Any], bound: Any, fold: int) -> bool:
-        """True if a row's JSON values are before a bound: see `excludes_in_local_time`."""
-        limits = _stored_forms(self._fields, bound, len(_values_in(self._fields, self._prefix)))
-        for position, (value, limit) in enumerate(zip(values, limits, strict=False)):
-            field = self._fields[position].stored
-            pair = [value, limit]
-            if field.kind == "time":
-                pair = [read_as_local(value, limit, fold), read_as_local(limit, value, fold)]
-            rank, bound_rank = (self._rank_at(position, encode_key([field], [value])) for value in pair)
-            if rank != bound_rank:
-                return rank < bound_rank
-        return False
 
     def _values(self, key: bytes) -> list[bytes]:
         return [part + b"#" for part in key.removeprefix(self._base).split(b"#")[:-1]]

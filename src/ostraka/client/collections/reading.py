@@ -1,8 +1,9 @@
 """Reads of rows that another version of their class has written.
 
 A row is incomplete if it lacks a field whose default varies, such as with `default_factory=uuid4`. Its first reader
-stores that value, so that all later readers and the indexes have the same one. No read fails because of this
-write. It is a part of the program's transaction only if that one looks the row up by this field.
+stores that value, so that all later readers and the indexes have the same one. The write is a part of the
+program's transaction only if that one looks the row up by this field. If it is refused, only a lookup fails, and only
+if it would otherwise select the wrong rows.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from ostraka.client.operations import prefix_end
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
-from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied
+from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
@@ -104,7 +105,8 @@ class RowReader(Generic[Row]):
     async def complete_index(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> bool:
         """Complete the rows that a lookup would miss, since the index has them under a wrong default.
 
-        Returns True if it has found any. Otherwise it takes one request at most, even if rows can't be repaired.
+        Returns True if it has found any. Otherwise it takes one request at most, even if rows have None in the field.
+        Raises Refused if rows stay incomplete, and the lookup would be wrong because of them.
         """
         searches = await self._searches(t, index, ranges)
         known = [self._indexes.unrepairable.get(search, Unrepairable()) for search in searches]
@@ -119,6 +121,7 @@ class RowReader(Generic[Row]):
             for search, unrepairable in zip(searches, known, strict=True)
         ]
         has_found = False
+        unfinished = []
         for search, unrepairable, reply in zip(searches, known, await t._ranges(queries), strict=True):
             # An older snapshot or a restored backup can have additional entries that are not newer.
             is_known = not reply.kvs and reply.count <= unrepairable.entries and t._snapshot >= unrepairable.revision
@@ -126,10 +129,41 @@ class RowReader(Generic[Row]):
                 has_found = True
                 await to_loop()
                 if not await self._complete_all(t, index, search):
-                    self._warn_of_missed_rows(index)
+                    unfinished.append(search)
                     if search.null_position is not None:
                         ranges.assume_default(search.null_position)
+        for search in unfinished:
+            await self._require_right_selection(index, search, ranges)
         return has_found
+
+    async def _require_right_selection(self, index: IndexSchema, search: _Search, ranges: Ranges) -> None:
+        """Raise Refused if the entry of an incomplete row is in the ranges, but its value is not, or the reverse."""
+        t = await self.transaction()  # It sees the repairs that have succeeded.
+        stored = await self._indexes.stored(t, index)
+        after, is_last = None, False
+        while not is_last:
+            pairs, is_last = await next_step(t, search.prefix, after)
+            after = pairs[-1].key if pairs else None
+            rows = await _rows_of(t, [self._indexes.row_prefix + pair.value for pair in pairs])
+            repairs = await self._repairs(t, rows)
+            misplaced = []
+            for key, data, _ in rows:
+                encoded = key.removeprefix(self._indexes.row_prefix)
+                with suppress(ValueError):  # A plain put has replaced the row.
+                    if key in repairs:
+                        right_entry = self._indexes.entry(stored, encoded, repairs[key][data])
+                    else:  # It has None, or does not fit the class. A field that it lacks has the declared default.
+                        right_entry = self._indexes.entry(index, encoded, data)
+                    if (self._indexes.entry(stored, encoded, data) in ranges) != ranges.selects(right_entry):
+                        misplaced.append(key)
+            if misplaced and (self._own is None or not repairs.keys() >= set(misplaced)):
+                raise Refused(
+                    f"a lookup by {', '.join(field.name for field in index.fields)} can't be complete: rows of "
+                    f"{self._indexes.name} lack an indexed field, and their default can't be stored. Call rewrite() as "
+                    f"a user who may write, with old_class=… if they don't fit {self._type.row_class.__name__}"
+                )
+            if misplaced:
+                await self._store_repairs(index, {key: repairs[key] for key in misplaced})
 
     async def _searches(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> list[_Search]:
         stored = await self._indexes.stored(t, index)
@@ -139,16 +173,18 @@ class RowReader(Generic[Row]):
             searches.append(_Search(self._indexes.marks_of(index), None, may_write=True))
         for position, field in enumerate(fields):
             if stored.fields[position].default is None and field.has_default and not field.is_optional:
-                # In the program's transaction, writes can fail its commit. Released programs have looked up later
-                # fields without them.
+                # In the program's transaction, writes can fail its commit. So for a later field, it stores only
+                # the defaults that decide the result.
                 may_write = self._own is None or position == 0
                 # Older clients and the build of an index write no marks.
                 searches += [_Search(prefix, position, may_write) for prefix in ranges.null_prefixes(position)]
         return searches
 
     async def _complete_all(self, t: AsyncTransaction, index: IndexSchema, search: _Search) -> bool:
-        """Complete the rows of a search, or remember that none can be repaired. Returns False if that is refused."""
+        """Complete the rows of a search, or remember that none can be repaired. False: some stay incomplete."""
         entries = unrepairable = 0
+        has_unfit_rows = False
+        null_field = [] if search.null_position is None else [index.fields[search.null_position]]
         has_own_writes = False  # They may never be committed.
         after, is_last = None, False
         while not is_last:
@@ -166,13 +202,14 @@ class RowReader(Generic[Row]):
                 repairs = {}
             if search.null_position is None:  # A mark is removed even if its row stays as it is.
                 repairs = {key: repairs.get(key, {}) for key in keys}
+            has_unfit_rows |= any(row.key not in repairs and lacks_field(row.value, null_field) for row in rows)
             has_own_writes |= any(key in t._writes for key in keys)
             entries += len(keys)
             unrepairable += len(keys) - len(repairs)
             if repairs and not await self._store_repairs(index, repairs):
                 return False  # Otherwise each lookup would try all of these rows again.
-        if unrepairable:
-            self._warn_of_unrepairable_rows(index)
+        if has_unfit_rows:
+            return False
         has_own_writes |= any(key.startswith(search.prefix) for key in t._writes)
         if unrepairable == entries > 0 and not has_own_writes:
             if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
@@ -236,23 +273,9 @@ class RowReader(Generic[Row]):
 
         try:
             await self._client.transactional(complete)()
-        except (PermissionDenied, NoSpace, AlreadyExists) as error:  # No read fails because of this write.
+        except (PermissionDenied, NoSpace, AlreadyExists) as error:
             return error
         return None
-
-    def _warn_of_unrepairable_rows(self, index: IndexSchema) -> None:
-        names = ", ".join(field.name for field in index.fields)
-        warn_once(
-            f"a lookup by {names} can miss rows of {self._indexes.name} that have None in an indexed field, or "
-            f"don't fit {self._type.row_class.__name__}: convert them with rewrite(name, function, old_class=…)"
-        )
-
-    def _warn_of_missed_rows(self, index: IndexSchema) -> None:
-        names = ", ".join(field.name for field in index.fields)
-        warn_once(
-            f"a lookup by {names} can miss rows of {self._type.row_class.__name__} that were stored without an indexed "
-            "field, since it can't store the default: call rewrite() as a user who may write"
-        )
 
 
 async def _rows_of(t: AsyncTransaction, keys: Sequence[bytes]) -> list[_StoredRow]:

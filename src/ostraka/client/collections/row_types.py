@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 import msgspec.inspect
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
-from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.search_fields import SearchField, Unsearchable
 from ostraka.client.collections.validation import (
     is_pydantic,
     validate_assignments,
@@ -21,7 +22,6 @@ from ostraka.client.collections.validation import (
     without_values,
 )
 from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.nodes import node_of
 from ostraka.client.typed_json.rules import ValueRule, codec_class
 from ostraka.errors import Refused
@@ -173,7 +173,7 @@ class RowType(Generic[Row]):
 
         Each row is JSON, with its `is_validated`. One row in the class's form is enough, since the others may just have
         unvalidated values. A row that does not fit the class may be from before a change of the field's type. It can be
-        replaced, unless this field is in its key. Returns False if no row has the field.
+        replaced, so it raises only Unsearchable, except for a key. Returns False if no row has the field.
         """
         names = {field.stored_name: attribute for attribute, field in self._fields.items()}
         try:
@@ -184,6 +184,11 @@ class RowType(Generic[Row]):
         for data, is_validated in rows:
             with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
                 if (stored := msgspec.json.decode(data, type=dict).get(name)) is not None:
+                    if field.needs_other_fields(stored, partial(self._codec.decode, data)):
+                        raise Unsearchable(
+                            f"a lookup by {name} would miss rows, since its serializer needs other fields of the row: "
+                            "remove the serializer, and store its result in the field"
+                        )
                     if field.can_find(stored, is_validated):
                         return True
                     has_field = True
@@ -198,8 +203,7 @@ class RowType(Generic[Row]):
         reason = f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
         if has_other_form or is_key:
             raise Refused(reason)
-        warn_once(f"stored rows don't fit {self.row_class.__name__}, and lookups miss them, because {reason}")
-        return True
+        raise Unsearchable(f"a lookup would miss rows that don't fit {self.row_class.__name__}, because {reason}")
 
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, EnumType
@@ -18,11 +19,11 @@ from uuid import UUID
 import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key, in_order, json_type, seconds_of
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.client.typed_json.hooks import hooks_of
+from ostraka.errors import Refused
 from ostraka.model.declarations import classes_of, fields_of, is_model
-from ostraka.model.shapes import get_field
+from ostraka.model.shapes import SCALARS, get_field
 
 _NUMBERS: Final = (int, float, Decimal)
 _PYDANTIC_CLASSES: Final = {
@@ -45,6 +46,10 @@ _ENCODED_FORMS: Final = {
     UUID: re.compile(rb"s:[0-9a-f-]{32,36}#"),
 }
 """Other classes that are stored as strings, each with a pattern that tells its values from other text."""
+
+
+class Unsearchable(Refused):
+    """A lookup by a field would miss stored rows. Writes are still allowed, so that they can replace these rows."""
 
 
 class SearchField:
@@ -82,10 +87,10 @@ class SearchField:
         """A search value as the JSON of a row has it. `is_bound`: it is the start or end of a range."""
         if value is None:
             return None
-        if type(value) not in self._classes and is_model(type(value)):  # Other records raise ValueError.
-            warn_once(
-                f"the search value for {self._row_class.__name__}.{self.name} is a whole {type(value).__name__}, so "
-                f"its text is searched: give the value of a field, as in row.{self.name}"
+        if _is_record(value) and not any(cls in self._classes for cls in type(value).__mro__):
+            raise ValueError(
+                f"the search value for {self._row_class.__name__}.{self.name} is a whole {type(value).__name__}: "
+                f"give the value of a field, as in row.{self.name}"
             )
         try:
             typed = self._typed(value)
@@ -162,19 +167,36 @@ class SearchField:
 
     def _serialized(self, value: Any) -> Any:
         """The JSON value that a row with this value has."""
-        if not self._is_model:
-            return _plain(value)
+        if self._is_model and self.name in (fields := self._dumped_alone(value) or {}):
+            return fields[self.name]
+        return _plain(value)
+
+    def _dumped_alone(self, value: Any) -> dict[str, Any] | None:
+        """The JSON of a model that has only this field. None: a serializer fails, as if it needs other fields."""
         row = _partial_model(self._row_class, {self.name: value})
         try:
             document = row.model_dump_json(include={self.name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:
-            warn_once(
-                f"the serializer of {self._row_class.__name__}.{self.name} fails for a search value, or needs other "
-                "fields, so searches must give the stored form. To avoid this, store its result in a field instead"
-            )
-            return _plain(value)
-        fields = msgspec.json.decode(document)
-        return fields[self.name] if self.name in fields else _plain(value)
+            return None
+        return msgspec.json.decode(document, type=dict)
+
+    def needs_other_fields(self, stored: Any, read: Callable[[], Any]) -> bool:
+        """True if only a whole row gives this JSON value, so that a search can't. `read` returns that row."""
+        if not self._is_model:
+            return False
+        with suppress(ValueError):
+            if self._dumped_alone(self._typed(stored)) is not None:
+                return False  # The usual case runs no validators.
+        with suppress(ValueError):
+            value = get_field(read(), self.name)
+            return self._dumped_alone(value) is None and self.encode_as_given(value) != self.encode_as_given(stored)
+        return False
+
+
+def _is_record(value: Any) -> bool:
+    return type(value) not in SCALARS and (
+        is_model(type(value)) or is_dataclass(value) or isinstance(value, msgspec.Struct)
+    )
 
 
 def _partial_model(model: Any, fields: dict[str, Any]) -> Any:

@@ -1,4 +1,4 @@
-"""Errors and warnings for selections of rows that look like mistakes."""
+"""Errors for selections of rows that look like mistakes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ostraka.client.collections.ranges import Ranges
+from ostraka.client.collections.row_types import as_tuple
 from ostraka.client.collections.search_fields import SearchField
 
 
@@ -23,40 +24,41 @@ def refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchFi
                 )
     if not ranges.has_values:
         raise ValueError("nothing was deleted: delete_many needs a prefix, a start or an end")
-    if ranges.idle_bounds:
-        raise ValueError(f"nothing was deleted: {advice_on_bound(selection, ranges.idle_bounds[0], len(fields))}")
+    refuse_idle_bounds(selection, fields, ranges, "nothing was deleted: ")
 
 
-def advice_on_bound(selection: Mapping[str, Any], name: str, field_count: int) -> str:
-    """The warning for a `start` or `end` that can't narrow its prefix."""
+def refuse_idle_bounds(
+    selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: Ranges, outcome: str = ""
+) -> None:
+    """Raise ValueError for a `start` or `end` that can't narrow its prefix. The message begins with `outcome`."""
+    if not ranges.idle_bounds:
+        return
+    name = ranges.idle_bounds[0]
     prefix, bound = selection["prefix"], selection[name]
-    joined = tuple(value for part in (prefix, bound) for value in _values(part))
-    advice = f"write {name}={joined!r:.200}" if len(joined) <= field_count else "omit one of them"
-    return (
-        f"{name}={bound!r:.80} selects all rows of prefix={prefix!r:.80}, or none, since a bound begins with the "
-        f"first field, too: {advice}"
+    joined = (*_values(prefix), *_values(bound))
+    advice = f"write {name}={joined!r:.200}" if len(joined) <= len(fields) else "omit one of them"
+    raise ValueError(
+        f"{outcome}{name}={bound!r:.80} selects all rows of prefix={prefix!r:.80}, or none, since a bound begins with "
+        f"the first field, too: {advice}"
     )
 
 
-def compared_fields(selection: Mapping[str, Any], fields: Sequence[SearchField]) -> tuple[str, ...]:
-    """The names of the fields for which a deletion has values: in its `end`, or else in its `start` or `prefix`."""
+def refuse_unnamed_fields(selection: Mapping[str, Any], fields: Sequence[SearchField], firsts: Sequence[str]) -> None:
+    """Raise ValueError unless a deletion names the fields that it compares. `firsts`: the first field of each index."""
+    named = as_tuple(selection["index"]) if "index" in selection else ()
     *_, last = _given(selection).values()  # `start=(7, first), end=cutoff` reaches far beyond the 7.
-    return tuple(field.name for field in fields[: len(_values(last))])
-
-
-def advice_on_names(
-    selection: Mapping[str, Any], named: Sequence[str], compared: tuple[str, ...], firsts: Sequence[str]
-) -> str:
-    """The warning for a deletion that compares other fields than it names. `firsts`: the first field of each index."""
+    compared = tuple(field.name for field in fields[: len(_values(last))])
+    if len(named) == len(compared):
+        return
     given = " and ".join(f"{name}={value!r:.80}" for name, value in _given(selection).items())
     spelling = compared[0] if len(compared) == 1 else compared
-    advice = f"delete_many compares {given} with {_listed(compared)}. If you mean that, write index={spelling!r}"
+    advice = f"If you mean that, write index={spelling!r}"
+    others = [f"index={name!r}" for name in dict.fromkeys(firsts) if name not in compared[:1]]
     if len(named) > len(compared):
-        return f"{advice}. Otherwise give a value for each field: {_listed(named)}"
-    others = [f"index={name!r}" for name in dict.fromkeys(firsts) if name != compared[0]]
-    if others and not named:
-        return f"{advice}. Otherwise name the field: {' or '.join(others)}"
-    return advice
+        advice += f". Otherwise give a value for each field: {_listed(named)}"
+    elif others and not named:
+        advice += f". Otherwise name the field: {' or '.join(others)}"
+    raise ValueError(f"nothing was deleted: delete_many would compare {given} with {_listed(compared)}. {advice}")
 
 
 def _given(selection: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,0 +1,78 @@
+"""The check that a bound and the rows agree in having a time zone.
+
+Keys treat a time without a zone as UTC, but `datetime.now()` gives local time. So a comparison of both kinds may be
+wrong by hours. Python refuses it, too.
+
+Evidence: tests/client/collections/test_purge_slips.py.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from ostraka.client.collections.keys import has_zone
+from ostraka.client.collections.ranges import Ranges, TimeBound
+from ostraka.client.results import Order
+
+if TYPE_CHECKING:
+    from ostraka.client.asynchronous import AsyncClient
+
+
+class ZoneMismatch(ValueError):
+    """Only one of a bound and a row's time has a zone."""
+
+
+def require_same_kind(bound: TimeBound, row: bytes) -> None:
+    """Raise ZoneMismatch if only one of the bound and this row's time has a zone."""
+    stored = bound.field.stored
+    row_has_zone = None
+    with suppress(msgspec.DecodeError):  # A plain put has replaced the row.
+        row_has_zone = has_zone(msgspec.json.decode(row, type=dict).get(stored.name, stored.default))
+    if row_has_zone is None or row_has_zone == bound.has_zone:
+        return
+    if row_has_zone:
+        raise ZoneMismatch(
+            f"{bound.field.name} has a time zone in stored rows, but its bound has none: "
+            "give the bound a zone, as with datetime.now(UTC)"
+        )
+    raise ZoneMismatch(
+        f"the bound for {bound.field.name} has a time zone, but stored rows have none: "
+        "give a bound without one, or add the zone to the rows with rewrite()"
+    )
+
+
+class ZoneCheck:
+    """Compares bounds with the earliest and the latest time of their field, once for each kind of bound.
+
+    The selected rows would not do: a count reads none, and a wrong bound may select none.
+    """
+
+    def __init__(self, client: AsyncClient, row_prefix: bytes) -> None:
+        self._client: Final = client
+        self._row_prefix: Final = row_prefix
+        self._passed: Final[set[tuple[str, bool]]] = set()  # The name of a field, and `TimeBound.has_zone`.
+
+    async def check(self, ranges: Ranges) -> None:
+        """Raise ZoneMismatch. It reads outside of the program's transaction, where it would cause conflicts."""
+        for bound in ranges.time_bounds:
+            kind = (bound.field.name, bound.has_zone)
+            if kind not in self._passed and (rows := await self._outer_rows(bound.prefix)):
+                for row in rows:
+                    require_same_kind(bound, row)
+                self._passed.add(kind)
+
+    async def _outer_rows(self, prefix: bytes) -> list[bytes]:
+        """The first and the last row with this prefix of rows or of index entries."""
+        rows = []
+        for order in (Order.ASCEND, Order.DESCEND):
+            pairs = (await self._client.get_prefix(prefix, limit=1, order=order)).kvs
+            if not pairs:
+                break
+            if prefix.startswith(self._row_prefix):
+                rows.append(pairs[0].value)
+            elif (row := await self._client.get(self._row_prefix + pairs[0].value)) is not None:
+                rows.append(row.value)
+        return rows

@@ -12,7 +12,7 @@ import pytest
 from msgspec import UNSET
 
 from ostraka.admin import Catalog
-from ostraka.backup.complete.manifest import Origin
+from ostraka.backup.complete.manifest import MANIFEST, Origin
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.times import past_time
@@ -63,6 +63,15 @@ def test_a_whole_backup_comes_before_a_newer_incomplete_one(saver, capsys):
         saver.save(2)
     assert chosen(saver, 1.5, reporter=TERMINAL) == 1 and "warning" not in capsys.readouterr().err
     assert chosen(saver, reporter=TERMINAL) == 1 and "lacks the keyspace orders" in capsys.readouterr().err
+
+
+def test_a_script_must_confirm_a_manual_backup_beside_newer_ones(saver, capsys):
+    saver.save(1, 2)
+    first, second = sorted(saver.place.glob("*.manifest.json"))
+    shutil.copy(first, saver.place / MANIFEST)
+    assert main(["backup", "restore", str(saver.place), "--endpoints=unix://never-called", "--timeout=0.1"]) == 1
+    shown = capsys.readouterr().err
+    assert f"{second} is newer" in shown and "add --yes" in shown
 
 
 def test_a_begun_backup_is_continued_beside_a_new_branch_unless_an_option_excludes_it(saver):

@@ -66,7 +66,7 @@ def outage(cluster, is_shared):
 
 
 @pytest.mark.parametrize("is_shared", with_long_searches([True, False], True))
-def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
+def test_a_script_gets_the_whole_backup_with_yes(tmp_path, is_shared):
     with virtual_cluster(tmp_path) as cluster:
         whole = outage(cluster, is_shared)
         newest = backups(cluster)[-1]
@@ -74,28 +74,27 @@ def test_a_script_gets_the_whole_backup_after_a_warning(tmp_path, is_shared):
         late = next(each for each in cluster.nodes if each.name not in (whole._name[:2], newest._name[:2]))
         late.pause()
         threading.Timer(15, late.resume).start()
-        shown = cluster.run("backup", "restore", "--newest")
+        shown = cluster.run("backup", "restore", "--newest", "--yes")
         assert "--without" not in shown
         until(lambda: "lacks the bucket cart" in cluster.run("events"), 20)  # The other members get the event later.
         assert re.search(f"warning: .*lacks the bucket cart.*{newest.path} --incomplete`.*\n(.*\n)*the lost", shown)
         assert value_in(cluster) == b"before"
 
 
-def test_an_operator_declines_and_follows_the_advice(tmp_path, monkeypatch):
-    questions = []
-    monkeypatch.setattr("ostraka.cli.backup.empty_cluster.is_confirmed", questions.append)
+def test_a_script_is_refused_and_follows_the_advice(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         whole = outage(cluster, is_shared=True)
         lose_all(cluster)
         until(lambda: "lacks the bucket cart" in cluster.run("doctor", code=1), 20)
         for source in (Path(whole.path).parent, "--newest"):
-            assert "--incomplete`" in cluster.run("backup", "restore", source, code=1)
-        assert len(questions) == 2 and not any(tmp_path.glob("n?/identity"))
+            assert re.search("--incomplete`(.*\n)+.*add --yes", cluster.run("backup", "restore", source, code=1))
+        assert "add --yes" in cluster.run("backup", "verify", Path(whole.path).parent, code=1)
+        assert not any(tmp_path.glob("n?/identity"))
 
         allow_bootstrap(cluster.client(), Consent(), LOG)  # As a command does that is killed before its order.
         shown = cluster.run("backup", "restore", "--newest", code=1)
         cluster.run(*shlex.split(re.search("`ostraka ([^`]* --incomplete)`", shown)[1]))
-        assert len(questions) == 3 and value_in(cluster) == b"during"
+        assert "add --yes" in shown and value_in(cluster) == b"during"
         cluster.run("backup", "verify", whole.path, f"--extract={tmp_path}/plain")
         cluster.run("bucket", "restore", "cart", tmp_path / "plain/cart.jsonl")
         assert "book" in cluster.run("bucket", "get", "cart", "ann")

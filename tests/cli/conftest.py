@@ -49,7 +49,7 @@ def run(node: str, capsys: pytest.CaptureFixture[str]) -> Run:
         shown = capsys.readouterr()
         return code, shown.out + shown.err
 
-    assert command("del", "--prefix", "")[0] == 0
+    assert command("del", "--prefix", "", "--yes")[0] == 0
     return command
 
 

@@ -72,7 +72,7 @@ def as_json(node, tmp_path, capsys, monkeypatch, unreachable):
 @not_with_pbft
 def test_commands_with_a_short_result_print_json(as_json, tmp_path):
     assert as_json("saga") == []
-    as_json("del", "--prefix", "")
+    as_json("del", "--prefix", "", "--yes")
     (tmp_path / "lines").write_text('{"key":"a","value":"1"}\n')
     assert as_json("import", tmp_path / "lines") == {"keys": 1, "skipped": 0}
     as_json("snapshot", "save", tmp_path / "keys")

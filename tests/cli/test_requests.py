@@ -75,7 +75,7 @@ def test_keys_are_put_read_and_deleted(run: Run) -> None:
     assert run("del", "a") == (0, "1\n")
     assert run("get", "a") == (0, "")
     assert run("get", "a", "--rev", at) == (0, "a\nvalue of a\n")
-    assert run("del", "--prefix", "", "--prev-kv") == (0, "2\nb\nvalue of b\nc\nvalue of c\n")
+    assert run("del", "--prefix", "", "--yes", "--prev-kv") == (0, "2\nb\nvalue of b\nc\nvalue of c\n")
     assert run("del", "a") == (0, "0\n")
     assert run("del", "a", "-o", "table")[1].split()[:3] == ["deleted", "revision", "0"]
     assert run("del", "") == (1, run("del", "")[1]) and "key is not provided" in run("del", "")[1]

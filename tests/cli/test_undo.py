@@ -249,6 +249,14 @@ def test_an_import_of_old_rows_keeps_unique_values_unique(client, ostraka, tmp_p
         users.put(User(4, "b"))
 
 
+def test_without_a_terminal_the_answer_is_no(run, monkeypatch):
+    run("put", "key", "value")
+    monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n"))
+    code, shown = run("del", "", "--prefix")
+    assert code == 1 and "add --yes" in shown and run("get", "key") == (0, "key\nvalue\n")
+    assert run("del", "", "--prefix", "--yes") == (0, "1\n")
+
+
 @pytest.mark.parametrize("answer", ["", "yes\n"])
 def test_a_terminal_is_asked_before_all_keys_are_deleted(run, monkeypatch, answer):
     run("put", "key", "value")
@@ -257,7 +265,7 @@ def test_a_terminal_is_asked_before_all_keys_are_deleted(run, monkeypatch, answe
         monkeypatch.setattr(stream, "isatty", lambda: True)
     assert "[y/N]" in run("del", "--prefix", "")[1] and bool(run("get", "key")[1]) is not bool(answer)
     assert main(["bucket", "delete", "cart", "--endpoints", "unix://never-called"]) == 1
-    assert "nothing was deleted" in run("get", "key")[1]
+    assert "nothing was done" in run("get", "key")[1]
 
 
 def test_a_time_without_an_offset_is_local_unless_that_is_ambiguous(monkeypatch, request):

@@ -92,7 +92,7 @@ def test_backups_have_every_acknowledged_write(tmp_path: Path, capsys: pytest.Ca
         until(lambda: "bucket hits failed" in first.output()[seen:], "the bucket's backup is refused", cluster)
         assert run(f"save safe {tmp_path}/safe") == 0, "durable W is 2, so two of the three owners are enough"
         assert values_in(tmp_path / "safe") == {b"key": 5}
-        assert run(f"ring --drop {lost_id}") == 0
+        assert run(f"ring --drop {lost_id} --yes") == 0
         until(lambda: run(f"save hits {tmp_path}/file") == 0, "two members are enough after the loss", cluster)
         assert values_in(tmp_path / "file") == expected
         assert run(f"restore copy {tmp_path}/file") == 1

@@ -71,8 +71,10 @@ async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys):
         assert await run(site.mirror, finish) == 1
         await Switchover(site.copier(), PAUSE).run()
         assert await run(site.mirror, f"mirror finish --from {site.mirror.endpoints[0]}") == 1
-        assert await run(site.mirror, "mirror finish") == 0
-        assert capsys.readouterr().err.count("repeat this command with --from") == 1
+        assert await run(site.mirror, "mirror finish") == 1
+        assert "add --source-is-down" in capsys.readouterr().err
+        for name in ("", "orders"):
+            assert (await site.copier().target.in_keyspace(name).read_status()).phase == Phase.SWITCHED
         assert [await renewed_ttl(each) for each in old] == [600, 600]
         assert await run(site.mirror, finish) == 0
         await asyncio.gather(*map(check_finished, old, watches))
@@ -83,4 +85,7 @@ async def test_a_running_etcd_is_not_finished(tmp_path, capsys):
         await Switchover(copier := site.copier(), PAUSE).run()
         assert await run(site.mirror, f"mirror finish --from {site.source.endpoints[0]}") == 1
         assert "the source is etcd" in capsys.readouterr().err
+        assert await run(site.mirror, "mirror finish") == 1
         assert (await copier.target.read_status()).phase == Phase.SWITCHED
+        assert await run(site.mirror, "mirror finish --source-is-down") == 0
+        assert (await copier.target.read_status()).phase == Phase.FINISHED

@@ -62,7 +62,7 @@ class Move(contextlib.AsyncExitStack):
             "--endpoints",
             ",".join(self.new.endpoints),
         ]
-        words += [] if command == "finish" else ["--from", ",".join(self.old.endpoints)]
+        words += ["--source-is-down"] if command == "finish" else ["--from", ",".join(self.old.endpoints)]
         process = await asyncio.create_subprocess_exec(*SERVE[:-1], *words, env=environment())
         self.push_async_callback(kill, process)
         return process

@@ -34,7 +34,7 @@ from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
-from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
+from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.model.printed_ids import SIGNED_IDS, read_id
@@ -91,12 +91,15 @@ def print_reply(options: argparse.Namespace, reply: Any, plain: Callable[[Any], 
     print_as(options.output, plain(reply), columns, rows(reply), document, options.hex)
 
 
-def is_confirmed(question: str, in_scripts: bool = True) -> bool:
-    """Ask on the terminal. `in_scripts`: the answer if input or output is not a terminal."""
+def confirm(options: argparse.Namespace, question: str) -> None:
+    """Ask on the terminal, unless the command has `--yes`. Raises Refused for any other answer than yes, or none."""
+    if options.yes:
+        return
     if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
-        return in_scripts
+        raise Refused(f'there is no terminal to ask "{question}": to confirm, add --yes; nothing was done')
     print(printable(f"{question} [y/N] "), end="", flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise Refused("the answer was not yes; nothing was done")
 
 
 def print_error(error: OstrakaError) -> int:

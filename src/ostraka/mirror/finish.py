@@ -7,26 +7,24 @@ Evidence: tests/mirror/test_finish.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from ostraka.database.mirror.actions import FINISHED_FENCE, Finish, Phase
 from ostraka.errors import Refused
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import EPOCH_BITS
 
 
-async def finish_mirror(target: Target, source: Source | None, report: Callable[[str], None]) -> None:
-    """Finish one keyspace. `source`: its source's cluster; None: that is the mirror's own, or it is shut down."""
+async def finish_mirror(target: Target, source: Source | None, source_is_down: bool) -> None:
+    """Finish one keyspace. `source`: its source's cluster; None: that is the mirror's own, or it must be down."""
     status = await target.read_status()
     if status.phase in (Phase.SWITCHED, Phase.FINISHED):
         if source is None and status.source == target.cluster:
             source = Source(target.calls)
         if source is not None:
             await _end_source(target, source.in_keyspace(""))
-        elif status.phase == Phase.SWITCHED:
-            report(
-                "warning: if the source still runs, it renews leases and serves stale reads: shut it down, or repeat "
-                "this command with --from if it is an Ostraka cluster"
+        elif status.phase == Phase.SWITCHED and not source_is_down:
+            raise Refused(
+                "a source that still runs would renew its locks, so they could get two owners: add --from for an "
+                "Ostraka cluster, or shut the source down and add --source-is-down; nothing was done"
             )
     await target.begin(Finish())
 
@@ -39,8 +37,8 @@ async def _end_source(target: Target, cluster: Source) -> None:
     names = {0: ""} | {number: name for name, number in (await cluster.keyspaces()).items()}
     if await cluster.is_etcd():
         raise Refused(
-            "the source is etcd, so it can't end its renewals, reads and watches: shut it down, and repeat the command "
-            "without --from; nothing was done"
+            "the source is etcd, so it can't end its renewals, reads and watches: shut it down, and give "
+            "--source-is-down instead of --from; nothing was done"
         )
     await cluster.require_version()
     if mirror.source_keyspace not in names:

@@ -70,7 +70,7 @@ def test_the_command_line_reads_and_changes_all_types(cluster: Cluster, capsys: 
     ):
         assert run(cluster, words) == 0, words
         assert capsys.readouterr().out == output, words
-    assert run(cluster, "delete flags") == 0
+    assert run(cluster, "delete flags --yes") == 0
     capsys.readouterr()
     assert run(cluster, "list") == 0
     listed = [line.split() for line in capsys.readouterr().out.splitlines()]
@@ -199,7 +199,7 @@ def test_json_and_a_token_of_another_cluster(cluster: Cluster) -> None:
         client.bucket("carts", session=BucketSession(b"\x94\x01\x01\x00\x91\x90")).set("bob").value()
 
 
-def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster, capsys, monkeypatch) -> None:
+def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster, capsys) -> None:
     assert run(cluster, "create single --type counter --replicas 1") == 0
     with Client(cluster.endpoints) as client:
 
@@ -207,12 +207,11 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
             return client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
 
         client.bucket("single").counter("key").add(1)
-        assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
-        assert "nothing was dropped" in capsys.readouterr().err and not listed().handing_over
+        assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
+        assert "add --yes" in capsys.readouterr().err and not listed().handing_over
         named = client.members()[1]
-        assert run(cluster, f"ring --drop {named.name} --keep-last-copy") == 1
+        assert run(cluster, f"ring --drop {named.name}") == 1
         assert f"member {named.id:x} has the last copy" in capsys.readouterr().err
-        monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
         assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err
         assert run(cluster, "update single --ttl 5s") == 1 and "will expire in 5 seconds" in capsys.readouterr().err
@@ -221,10 +220,11 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         assert run(cluster, "update single --ttl 1d1h") == 0
         assert run(cluster, "update single --ttl 5s") == 1 and "will expire at once" in capsys.readouterr().err
         until(lambda: not any(each.last_copies for each in listed().members), "the copies are made", cluster)
-        assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
+        assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "may have the last copy of recent writes" in capsys.readouterr().err
         [bucket] = [each for each in listed().buckets if each.name == "single"]
         assert (bucket.replicas, bucket.write, bucket.available, bucket.ttl_ms) == (3, 2, True, 25 * 3_600_000)
+        assert run(cluster, "delete single") == 1 and "add --yes" in capsys.readouterr().err
         assert client.bucket("single").counter("key").value() == 1
     assert run(cluster, "delete single --yes") == 0
 
@@ -288,10 +288,11 @@ def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.Capture
         exec(session, {**names, "client": client})
     commands = re.findall(r"^    ostraka bucket (\w+ (?:cart|users) .*)$", page, re.MULTILINE)
     assert len(commands) >= 5
-    assert run(cluster, "delete cart") == 0
+    assert run(cluster, "delete cart --yes") == 0
     for words in sorted(commands, key=lambda words: not words.startswith("create")):
         if not words.startswith("create cart --type set --replicas 5"):
-            assert run(cluster, words.replace(" users ", " users2 ")) == 0, words
+            answer = " --yes" if words.startswith("update") else ""
+            assert run(cluster, words.replace(" users ", " users2 ") + answer) == 0, words
 
 
 @pytest.mark.slow

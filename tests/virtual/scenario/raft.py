@@ -135,7 +135,7 @@ class RaftLife(Life):
 
     def remove_member(self, node):
         if not node.is_running and not self.list_entry(node).learner:  # Its promotion has come before its death.
-            self.run_at(self.members, "bucket", "ring", "--drop", node)
+            self.run_at(self.members, "bucket", "ring", "--drop", node, "--yes")
         super().remove_member(node)
 
     # The loss of one disk.
@@ -146,7 +146,7 @@ class RaftLife(Life):
         if node in self.members:
             self.perhaps_interrupt_start(node)
         else:
-            self.cluster.run("bucket", "ring", "--drop", node)
+            self.cluster.run("bucket", "ring", "--drop", node, "--yes")
             self.cluster.run("node", "remove", node)
 
     # The loss of all disks.

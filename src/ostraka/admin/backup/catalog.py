@@ -65,7 +65,7 @@ class Backup:
         self._last = self  # The backup after which its restore continues. A choice passes over incomplete ones.
         self._contents: Contents | None = None
         self._files: Final[dict[int, LocalFiles]] = {}  # By thread: several may restore this backup at once.
-        self._warning = ""  # Names the newer, incomplete backups that its choice has passed over.
+        self._warning = ""  # Names the newer backups that its choice has passed over.
         # A cluster remembers this number. Earlier releases take the first digits. They also load deleted keys, so their
         # restores can't be continued.
         self._source: Final = int(manifest.sha256[-16:], 16)
@@ -235,7 +235,6 @@ class Catalog:
     def _newest(self, own: list[Backup], before: datetime | None, reporter: Reporter) -> Backup:
         chosen = self._choose(own, before, None, reporter)
         newest = _ended_by(before, own)[-1]
-        chosen._warning = ""
         if newest.missing and not chosen.missing and chosen._name != MANIFEST:
             chosen._warning = incomplete_warning(chosen.began, newest.began, list(newest.missing), newest.path)
         return chosen
@@ -333,7 +332,12 @@ class Catalog:
             )
         if chosen.series in self.retired:
             reporter.warn(f"the series {chosen.series} is retired")
-        self._report_newer(chosen, own, reporter)
+        newest = _ended_by(before, own)[-1]
+        chosen._warning = ""
+        if chosen._name == MANIFEST and newest.began > chosen.began and is_early is None:
+            chosen._warning = f"{newest.path} is newer: to take that one instead, give its path"
+        elif own[-1].missing and own[-1] is not chosen:
+            reporter.say(f"the newest incomplete backup is {own[-1].path}")
         return chosen
 
     def _of_cluster(self, cluster: str) -> list[Backup]:
@@ -362,12 +366,6 @@ class Catalog:
                 raise error
         if self.unreadable:
             reporter.warn(f"{len(self.unreadable)} other manifests can't be read: see `ostraka backup list`")
-
-    def _report_newer(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
-        if chosen._name == MANIFEST and own[-1].began > chosen.began:
-            reporter.warn(f"{own[-1].path} is newer")
-        elif own[-1].missing and own[-1] is not chosen:
-            reporter.say(f"the newest incomplete backup is {own[-1].path}")
 
 
 def _ended_by(before: datetime | None, backups: list[Backup]) -> list[Backup]:

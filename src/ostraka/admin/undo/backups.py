@@ -93,6 +93,7 @@ class SavedKeys:
             is_early = partial(self._has_revision_up_to, to)
         branch = catalog._branch(cluster, series)
         backup = catalog._choose(branch, before, is_early, self._reporter)
+        backup._warn(self._reporter)
         if catalog._is_series and backup.is_empty:
             raise Refused(f"{backup.path} is from before the cluster had data, so all keys would be deleted")
         if backup.cluster != own_cluster:

@@ -140,18 +140,12 @@ def restore(arguments: Sequence[str]) -> int:
             parser.error("--newest leaves no choice: give a location instead")
         return empty_cluster.restore_newest(options)
 
-    def choose(source: int) -> Backup:
-        backup = _chosen(options, source)
-        if backup._warning:
-            empty_cluster.confirm_older_backup()
-        return backup
-
     bootstrap = partial(
         allow_bootstrap, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout
     )
     with open_client(options) as client:
         try:
-            backup = choose_and_restore(client, choose, bootstrap, options.incomplete, TERMINAL)
+            backup = choose_and_restore(client, partial(_chosen, options), bootstrap, options.incomplete, TERMINAL)
         except Refused as error:
             if options.directory is None or NOT_NEW.message not in str(error):
                 raise
@@ -177,6 +171,7 @@ def _add_choice_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--to", type=past_time, metavar="TIME", help="use the last backup before this time, such as 2h or 14:05"
     )
+    parser.add_argument("--yes", action="store_true", help="pass over newer backups without asking")
 
 
 def _offline_parser(name: str, description: str, location: str) -> argparse.ArgumentParser:
@@ -189,7 +184,9 @@ def _offline_parser(name: str, description: str, location: str) -> argparse.Argu
 def _chosen(options: argparse.Namespace, source: int = 0) -> Backup:
     catalog = Catalog(options.location)
     backup = catalog._continue_or_choose(source, TERMINAL, options.from_cluster, options.series, options.to)
-    backup._warn(TERMINAL)
+    if backup._warning:
+        backup._warn(TERMINAL)
+        empty_cluster.confirm_older_backup(options)
     return backup
 
 

@@ -11,11 +11,10 @@ from ostraka.api.waiting import NEWER_INCOMPLETE, Consent
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, command_parser, is_confirmed
+from ostraka.cli.request import DONE, command_parser, confirm
 from ostraka.client import Client
 from ostraka.client.access import another_client
 from ostraka.database.mirror.actions import Choice
-from ostraka.errors import Refused
 from ostraka.text import printable
 from ostraka.transport.urls import is_valid
 
@@ -50,7 +49,7 @@ def restore_newest(options: argparse.Namespace) -> int:
             if start and not is_warned:
                 is_warned = True
                 TERMINAL.warn(start + rest)
-                confirm_older_backup()
+                confirm_older_backup(options)
 
     with _open(options) as client:
         consent = Consent(options.without, needs_backup=True)
@@ -62,10 +61,9 @@ def restore_newest(options: argparse.Namespace) -> int:
     return DONE
 
 
-def confirm_older_backup() -> None:
-    """Ask at a terminal, after the warning of newer backups. Raises Refused."""
-    if not is_confirmed("Restore the older, whole backup?"):
-        raise Refused("the older backup was not confirmed, so this command has restored nothing")
+def confirm_older_backup(options: argparse.Namespace) -> None:
+    """Ask after the warning of newer backups. Raises Refused."""
+    confirm(options, "Take the older backup?")
 
 
 def acknowledge(arguments: Sequence[str]) -> int:

@@ -14,7 +14,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from functools import cache, partial
+from functools import partial
 from typing import Any, Final
 
 from ostraka.backup.restoring.revisions import next_revision
@@ -46,6 +46,7 @@ from ostraka.text import printable
 PROGRESS_INTERVAL: Final = 5.0  # Seconds between two lines about the lag.
 INTERRUPTED: Final = 130  # The exit code after a signal.
 
+_SOURCE_IS_DOWN: Final = "confirm that the source will never serve again"
 _PHASES: Final = {
     Phase.NONE: "this {kind} is no mirror",
     Phase.LOADING: "loading: at revision {revision}, {revisions_behind} behind the source",
@@ -96,17 +97,22 @@ def finish(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror finish`. Returns the exit code."""
     parser = _copier_parser(
         "finish",
-        "End the source's lease renewals, reads and watches, and let all copied leases expire again. Give --from for "
-        "another Ostraka cluster that still runs. If the source is etcd, first shut it down.",
+        "End the source's lease renewals and watches, and let all copied leases expire again. A source in another "
+        "cluster needs --from, or --source-is-down. If it is etcd, first shut it down.",
         needs_source=False,
     )
+    parser.add_argument("--source-is-down", action="store_true", help=_SOURCE_IS_DOWN)
     options = parser.parse_args(arguments)
+    if options.source and options.source_is_down:
+        parser.error("--from is for a source that runs: give either it or --source-is-down")
     source_options = _source_options(parser, options) if options.source else None
 
     async def finish_all(target: Target) -> None:
         async with AsyncExitStack() as opened:
             source = None if source_options is None else Source(_connect(source_options, opened))
-            await _in_all_keyspaces(partial(finish_mirror, source=source, report=cache(_report)), target)
+            await _in_all_keyspaces(
+                partial(finish_mirror, source=source, source_is_down=options.source_is_down), target
+            )
 
     return _run(options, finish_all)
 
@@ -118,9 +124,7 @@ def failover(arguments: Sequence[str]) -> int:
         "Open a mirror whose source is lost. Changes that were not copied are lost, and clients must read their keys "
         "again. This can't be undone.",
     )
-    parser.add_argument(
-        "--source-is-down", action="store_true", required=True, help="confirm that the source will never serve again"
-    )
+    parser.add_argument("--source-is-down", action="store_true", required=True, help=_SOURCE_IS_DOWN)
 
     async def fail_over(target: Target) -> None:
         if target.status.phase in CLOSED:  # Its lag is lost.
@@ -302,7 +306,7 @@ def _line(reply: Any) -> str:
     option = f" --keyspace {reply.keyspace}" if reply.keyspace else ""
     last_step = f"and run `ostraka mirror finish{option}`"
     if reply.source != reply.header.cluster_id:
-        last_step += ": with --from if the source is Ostraka, or after it is shut down"
+        last_step += ": with --from if the source is Ostraka, or with --source-is-down after its shutdown"
     line = _PHASES[reply.phase].format(kind=kind, last_step=last_step, **facts)
     if reply.keyspace:
         line = f"keyspace {reply.keyspace}: {line}"

@@ -20,8 +20,8 @@ from ostraka.cli.request import (
     add_range_arguments,
     call_when_ready,
     command_parser,
+    confirm,
     integer,
-    is_confirmed,
     key_value_lines,
     lease_id,
     print_error,
@@ -99,11 +99,14 @@ def delete(arguments: Sequence[str]) -> int:
     add_range_arguments(parser)
     add_keyspace_option(parser)
     parser.add_argument("--prev-kv", action="store_true", help="also print the deleted keys and values")
-    parser.add_argument("--yes", action="store_true", help="in a terminal, delete all keys without asking")
+    parser.add_argument("--yes", action="store_true", help="delete all keys without asking")
     options = parser.parse_args(arguments)
     key, end = selected_range(options)
-    if key == end == b"\0" and not (options.yes or is_confirmed("Delete ALL keys of the keyspace?")):
-        return print_error(Refused("nothing was deleted"))
+    if key == end == b"\0":
+        try:
+            confirm(options, "Delete ALL keys of the keyspace?")
+        except Refused as error:
+            return print_error(error)
     request = etcd.DeleteRangeRequest(key=key, range_end=end, prev_kv=options.prev_kv)
     return send_request(
         options,

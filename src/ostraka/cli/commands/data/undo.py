@@ -14,7 +14,7 @@ from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_as, shell_word
-from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, is_confirmed, print_error
+from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, confirm, print_error
 from ostraka.cli.times import add_past_options
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
@@ -30,13 +30,12 @@ def undo(arguments: Sequence[str]) -> int:
             if not options.plan:
                 if not _show(planned, options) or options.dry_run:
                     return DONE
-                if not (options.yes or is_confirmed("Write these changes?", in_scripts=False)):
-                    raise Refused("the changes are not confirmed: answer yes, or give --yes")
+                confirm(options, "Write these changes?")
             return _write(planned, options)
     except BrokenPipeError:
         raise
     except (OstrakaError, OSError) as error:
-        return print_error(Refused(f"{error}; nothing was written"))
+        return print_error(Refused(f"{str(error).removesuffix('; nothing was done')}; nothing was written"))
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:

@@ -88,10 +88,11 @@ def test_the_changes_are_shown_first_and_written_as_new_revisions(client, ostrak
 
     code, shown = ostraka("undo", "a/", "--rev", good)
     assert code == 1 and "--yes" in shown and state(client) == before
-    assert shown.startswith("change  a/changed\nrestore a/deleted\ndelete  a/new\\x1b\nkeys: 1 to restore, 1 to")
-    assert ostraka("undo", "a/", "--rev", good, "--only-deleted", "--yes")[0] == 0
+    assert shown.startswith("change  a/changed\nrestore a/deleted\ndelete  a/new\\x1b\nskip    a/lock\n")
+    assert "skip    a/old lock\nkeys: 1 to restore, 1 to change, 1 to delete, 2 with a lease" in shown
+    assert ostraka("undo", "a/", "--rev", good, "--only-deleted", "--yes")[0] == 1
     assert state(client) == before | {"a/deleted": "old"}
-    assert ostraka("undo", "a/", "--rev", good, "--yes")[0] == 0
+    assert ostraka("undo", "a/", "--rev", good, "--yes")[0] == 1
     assert state(client) == {"a/changed": "old", "a/deleted": "old", "a/same": "old", "a/lock": "new", "b": "new"}
     assert ostraka("undo", "--all", "--rev", bad, "--yes")[0] == 0 and state(client) == before
     assert not list(tmp_path.iterdir())
@@ -105,8 +106,28 @@ def test_a_key_with_a_lease_then_now_or_at_the_write_stays(client, ostraka, monk
     approve = plan.Plan.approve
     monkeypatch.setattr(plan.Plan, "approve", lambda *given: (client.put("lock", "kept", ttl=600), approve(*given)))
     code, shown = ostraka("undo", "--all", "--rev", good, "--yes")
-    assert code == 1 and "skipped b'lock'" in shown and "session" not in shown
+    assert code == 1 and "skipped b'lock'" in shown and "skipped b'session'" in shown
     assert state(client) == {"session": "kept", "lock": "kept"} and client.get("lock").lease
+
+
+def test_a_deleted_key_with_a_ttl_is_named_also_after_an_interruption(client, ostraka, monkeypatch):
+    for key in ("coupon", "same"):
+        client.put(key, "old", ttl=30 * 86400)
+    good = client.put("plain", "old").revision
+    client.delete("coupon")
+    code, shown = ostraka("undo", "--all", "--rev", good)
+    assert code == 1 and "skipped b'coupon'" in shown and "same" not in shown and "complete" not in shown
+
+    async def fail(*arguments):
+        raise Unavailable("gone")
+
+    client.delete("plain")
+    with monkeypatch.context() as patch:
+        patch.setattr(writing, "_commit", fail)
+        _, shown = ostraka("undo", "--all", "--rev", good, "--yes")
+    code, shown = ostraka("undo", "--continue", re.search(r"--continue (\S+)", shown)[1])
+    assert code == 1 and "skipped b'coupon'" in shown and "complete" not in shown
+    assert state(client) == {"plain": "old", "same": "old"}
 
 
 def test_a_time_chooses_the_state_and_is_reported(client, ostraka):

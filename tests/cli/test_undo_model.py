@@ -30,9 +30,11 @@ def undone(earlier, planned, present, prefix, only_deleted):
     for key in {*earlier, *planned}:
         then, listed, now = earlier.get(key), planned.get(key), present.get(key)
         has_lease = any(each and each[1] for each in (then, listed))
-        if not key.startswith(prefix) or then == listed or has_lease or (only_deleted and listed):
+        if not key.startswith(prefix) or then == listed or (only_deleted and listed):
             continue
-        if now == listed:
+        if has_lease:
+            skipped += (then and then[0]) != (listed and listed[0])
+        elif now == listed:
             result[key] = then
         elif (now and now[0]) != (then and then[0]):
             skipped += 1

@@ -17,6 +17,8 @@ PAGE: Final = 150  # Keys in one read. With the largest values, the reply is sti
 BATCH_KEYS: Final = 100
 BATCH_BYTES: Final = 256 << 10  # Maximum size of a batch, unless it has only one key.
 
+_CREATE_SKIPPED: Final = "CREATE TABLE IF NOT EXISTS skipped (key PRIMARY KEY, reason)"
+
 
 class Kind(IntEnum):
     """The meaning of a key's name in a collection. Keys are written in this order."""
@@ -74,14 +76,28 @@ class Plan:
     def begin(self) -> None:
         self._file.execute("CREATE TABLE writes (kind, key, before, value, PRIMARY KEY (kind, key))")
         self._file.execute("CREATE TABLE target (name)")
-        self._file.execute("CREATE TEMP TABLE spared (key PRIMARY KEY)")
+        self._file.execute("CREATE TEMP TABLE leased (key PRIMARY KEY, digest)")
+        self._file.execute(_CREATE_SKIPPED)
 
-    def spare(self, key: bytes) -> None:
-        """Remember a key that must get no change, while the plan is made."""
-        self._file.execute("REPLACE INTO spared VALUES (?)", (key,))
+    def note_leased(self, key: bytes, value: bytes) -> None:
+        """Remember a key that had a lease in the earlier state, while the plan is made."""
+        self._file.execute("REPLACE INTO leased VALUES (?, ?)", (key, digest(value)))
 
-    def is_spared(self, key: bytes) -> bool:
-        return any(self._file.execute("SELECT 1 FROM spared WHERE key = ?", (key,)))
+    def leased_digest(self, key: bytes) -> bytes | None:
+        """The `digest` of the value that `note_leased` has got; None for other keys."""
+        return next((row[0] for row in self._file.execute("SELECT digest FROM leased WHERE key = ?", (key,))), None)
+
+    def skip(self, key: bytes, reason: str) -> None:
+        """Remember a key that does not get the wanted value."""
+        self._file.execute("REPLACE INTO skipped VALUES (?, ?)", (key, reason))
+
+    def unskip(self, key: bytes) -> None:
+        self._file.execute("DELETE FROM skipped WHERE key = ?", (key,))
+
+    def skipped(self) -> Iterator[tuple[bytes, str]]:
+        """The skipped keys with their reasons."""
+        self._file.execute(_CREATE_SKIPPED)  # A plan of 0.12.0 lacks it.
+        return self._file.execute("SELECT key, reason FROM skipped ORDER BY key")
 
     def add(self, write: PlannedWrite) -> None:
         row = kind_of(write.key), write.key, write.before, write.value

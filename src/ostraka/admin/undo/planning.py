@@ -24,6 +24,8 @@ from ostraka.client.access import arguments_of, wait_for
 from ostraka.client.history import revision_at
 from ostraka.errors import Compacted, OstrakaError, OutcomeUnknown, Refused, StorageError
 
+_LEASED: Final = "it has or had a lease or a TTL, so it may be a lock"
+
 
 class Undo:
     """The changes of an undo, in a private file. After a `with` block, it stays only if `write` was interrupted."""
@@ -50,14 +52,19 @@ class Undo:
         if self._is_draft or self._is_written:
             self.path.unlink(missing_ok=True)
 
-    def changes(self) -> Iterator[tuple[Literal["restore", "change", "delete", "check"], bytes]]:
-        """The action for each key. "check" is for the schemas and index entries of collections."""
+    def changes(self) -> Iterator[tuple[Literal["restore", "change", "delete", "check", "skip"], bytes]]:
+        """The action for each key. "check" is for the schemas and index entries of collections.
+
+        "skip" is for the keys that differ, and stay as they are, since they have or had a lease.
+        """
         with _as_storage_errors():
             for key, value, before in self._plan:
                 if kind_of(key) not in (Kind.PLAIN, Kind.ROW):
                     yield "check", key
                 else:
                     yield "delete" if value is None else "change" if before else "restore", key
+            for key, _ in self._plan.skipped():
+                yield "skip", key
 
     def write(self, *, reporter: Reporter = LOG) -> int:
         """Write the changes. Returns the number of skipped keys, each of which is reported.
@@ -125,7 +132,7 @@ def plan_undo(
                 difference.add_earlier(pair)
         wait_for(client, difference.subtract_current(only_deleted))
         if saved is not None:
-            saved.check_choice(start, only_deleted, sum(1 for _ in undo.changes()))
+            saved.check_choice(start, only_deleted, sum(1 for _ in undo._plan))
         unless_planned.pop_all()
     return undo
 
@@ -142,7 +149,7 @@ def _read_history(client: Client, difference: _Difference, to: Any, reporter: Re
 
 
 class _Difference:
-    """Plans to create all earlier keys, and then subtracts the current ones. A key with a lease gets no change."""
+    """Plans to create all earlier keys, and then subtracts the current ones. A key with a lease is skipped."""
 
     def __init__(self, plan: Plan, client: AsyncClient, prefix: bytes) -> None:
         self._plan: Final = plan
@@ -158,7 +165,8 @@ class _Difference:
         if not pair.key.startswith(self._prefix):
             return
         if pair.lease:
-            self._plan.spare(pair.key)
+            self._plan.note_leased(pair.key, pair.value)
+            self._plan.skip(pair.key, _LEASED)
         else:
             self._plan.add(PlannedWrite(pair.key, pair.value, digest(None)))
 
@@ -168,8 +176,14 @@ class _Difference:
             planned = plan.get(pair.key)
             value = None if planned is None else planned.value
             is_kept = only_deleted and not (planned and kind_of(pair.key) is Kind.SCHEMA)
-            if pair.lease or is_kept or value == pair.value or (planned is None and plan.is_spared(pair.key)):
+            leased = plan.leased_digest(pair.key) if planned is None else None
+            if leased is not None and (is_kept or leased == digest(pair.value)):
+                plan.unskip(pair.key)
+            elif is_kept or value == pair.value:
                 plan.remove(pair.key)
+            elif pair.lease or leased is not None:
+                plan.remove(pair.key)
+                plan.skip(pair.key, _LEASED)
             else:
                 plan.add(PlannedWrite(pair.key, value, digest(pair.value)))
 

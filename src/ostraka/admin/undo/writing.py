@@ -34,12 +34,16 @@ Skipped = tuple[bytes, str]
 def write_plan(client: Client, plan: Plan, reporter: Reporter) -> int:
     """Write all changes, and remove them from the plan. A batch may be repeated. Returns the number of skipped keys.
 
-    Raises OstrakaError, sqlite3.Error.
+    These include the keys that the planning or an interrupted run has skipped. Raises OstrakaError, sqlite3.Error.
     """
     count = 0
+    for key, reason in plan.skipped():
+        reporter.warn(f"skipped {key!r}: {reason}")
+        count += 1
     while batch := plan.next_batch():
         for key, reason in wait_for(client, _commit(client._wrapped, plan, batch)):
             reporter.warn(f"skipped {key!r}: {reason}")
+            plan.skip(key, reason)
             count += 1
         for write in batch:
             plan.remove(write.key)

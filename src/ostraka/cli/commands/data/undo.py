@@ -28,9 +28,11 @@ def undo(arguments: Sequence[str]) -> int:
     try:
         with open_client(options) as client, _planned(client, options) as planned:
             if not options.plan:
-                if not _show(planned, options) or options.dry_run:
+                counts = _show(planned, options)
+                if not counts or options.dry_run:
                     return DONE
-                confirm(options, "Write these changes?")
+                if counts.keys() != {"skip"}:
+                    confirm(options, "Write these changes?")
             return _write(planned, options)
     except BrokenPipeError:
         raise
@@ -42,7 +44,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = command_parser(
         "undo",
         "Return keys to an earlier state: restore deleted and changed keys, and delete newer ones. The changes are "
-        "shown first, and written as new revisions. Keys with a lease stay as they are.",
+        "shown first, and written as new revisions. Keys with a lease or a TTL are skipped and named.",
     )
     keys = parser.add_mutually_exclusive_group(required=True)
     keys.add_argument("prefix", nargs="?", metavar="PREFIX", help="the keys that begin with this text")
@@ -91,19 +93,20 @@ def _planned(client: Client, options: argparse.Namespace) -> Undo:
     )
 
 
-def _show(planned: Undo, options: argparse.Namespace) -> bool:
-    """Print the changes. Returns False if there are none."""
+def _show(planned: Undo, options: argparse.Namespace) -> Counter[str]:
+    """Print the changes. Returns their number for each action."""
     counts: Counter[str] = Counter()
     for verb, key in planned.changes():
         counts[verb] += 1
         if verb != "check" and (options.dry_run or counts.total() - counts["check"] <= SHOWN_CHANGES):
             print_as(None, [(f"{verb:8}", key)], (), [], None, options.hex)
-    derived = counts.pop("check", 0)
-    if counts.total() > SHOWN_CHANGES and not options.dry_run:
-        print(f"and {counts.total() - SHOWN_CHANGES} more, which --dry-run lists")
+    derived = counts["check"]
+    if (unlisted := counts.total() - derived - SHOWN_CHANGES) > 0 and not options.dry_run:
+        print(f"and {unlisted} more, which --dry-run lists")
     summary = ", ".join(f"{counts[verb]} to {verb}" for verb in ("restore", "change", "delete"))
+    summary += f", {counts['skip']} with a lease or a TTL to skip" if counts["skip"] else ""
     print(f"keys: {summary}" + (f"; {derived} keys of schemas and indexes to check" if derived else ""))
-    return bool(counts or derived)
+    return counts
 
 
 def _write(planned: Undo, options: argparse.Namespace) -> int:
@@ -114,5 +117,5 @@ def _write(planned: Undo, options: argparse.Namespace) -> int:
         skipped = planned.write(reporter=TERMINAL)
     except OutcomeUnknown as error:
         return print_error(OutcomeUnknown(f"{error}: to go on, run {command}"))
-    print("the undo is complete" + (f", except for the {skipped} keys above" if skipped else ""))
+    print(f"the undo has ended without the {skipped} skipped keys above" if skipped else "the undo is complete")
     return NOT_DONE if skipped else DONE

@@ -5,14 +5,17 @@ import shutil
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from random import Random
 
 import pytest
 
 import ostraka
 from ostraka.cli.__main__ import main
+from ostraka.client import Put
 from ostraka.database.commands import COMMAND_VERSION, ReadStatus
 from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError, Unavailable
+from ostraka.storage.table import rocks_library
 from tests.embed.addresses import free_addresses
 
 pytestmark = pytest.mark.medium
@@ -47,6 +50,35 @@ def test_the_commands_for_chores(virtual_time, run, program):
     with program("./db"):
         run("backup restore saved")
         assert run("get key") == "key\nvalue\n"
+
+
+def table_bytes():
+    return sum(path.stat().st_size for path in Path("db").glob("table*/**/*") if path.is_file())
+
+
+@pytest.mark.parametrize(
+    ("keyspace", "is_sqlite", "by_program"), [("", False, False), ("", True, True), ("orders", False, False)]
+)
+def test_compaction_and_defrag_free_the_space(virtual_time, run, monkeypatch, keyspace, is_sqlite, by_program):
+    if is_sqlite:
+        monkeypatch.setattr(rocks_library, "has_rocksdict", lambda: False)
+    if keyspace:
+        run(f"keyspace create {keyspace} --sharded --groups 1")
+    rng = Random(1)
+    with ostraka.connect("./db", keyspace=keyspace) as db:
+        db.put("kept", "value")
+        for _ in range(40):
+            db.txn().then(*[Put(f"old/{rng.random()}", rng.randbytes(1000)) for _ in range(100)]).commit()
+    before = table_bytes()
+    run(f"del old/ --prefix --keyspace={keyspace}")
+    if by_program:
+        with ostraka.connect("./db") as db:
+            db.compact(db.range("kept").revision)
+    else:
+        run(f"compaction --all --keyspace={keyspace}")
+    run("defrag")
+    assert table_bytes() < before / 4
+    assert run(f"get kept --keyspace={keyspace}") == "kept\nvalue\n"
 
 
 def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(virtual_time, run):

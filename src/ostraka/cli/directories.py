@@ -16,6 +16,9 @@ CREATING_COMMANDS: Final = (
 )
 """The commands that create a missing database. For the others, it is most likely a mistyped path."""
 
+REMOVING_COMMANDS: Final = ("compaction", "bucket delete")
+"""The commands whose rows the member removes in the background. If they run it, they wait for that before they end."""
+
 _open_nodes: Final[ContextVar[ExitStack]] = ContextVar("open_nodes")
 
 
@@ -37,4 +40,8 @@ def open_directory(directory: Path, command: str) -> list[str]:
         raise NotExecuted(f"{directory} can't be opened: {error}") from error
     if (stack := _open_nodes.get(None)) is not None:  # Otherwise it is closed when the process ends.
         stack.callback(node.close)
+        if command in REMOVING_COMMANDS:
+            stack.callback(node.finish_removals)
+    if command == "defrag":  # It frees only the space of removed rows.
+        node.finish_removals()
     return node.endpoints

@@ -89,9 +89,14 @@ def delete_bucket(replica: BucketReplica, number: Count) -> None:
 
 def continue_deletions(replica: BucketReplica) -> None:
     """After a start, remove the remaining rows of deleted buckets."""
-    for number in sorted(replica.data.deleted):
-        if next(replica.data.store.scan(*span(number, 0, 0)), None) is not None:
-            delete_bucket(replica, number)
+    for number in unfinished_deletions(replica):
+        delete_bucket(replica, number)
+
+
+def unfinished_deletions(replica: BucketReplica) -> list[Count]:
+    """The deleted buckets that still have rows."""
+    store = replica.data.store
+    return [number for number in sorted(replica.data.deleted) if next(store.scan(*span(number, 0, 0)), None)]
 
 
 def _adopt_settings(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:

@@ -18,6 +18,7 @@ from typing import Any, Self, cast
 
 from msgspec.structs import replace
 
+from ostraka.buckets.background.handover import unfinished_deletions
 from ostraka.client.waiting import waiting_findings
 from ostraka.database.commands import COMMAND_VERSION, MarkTime, ReadStatus, encode
 from ostraka.database.features import Feature
@@ -125,6 +126,11 @@ class DirectoryNode(Node):
                 while self._has_outdated_limit():
                     await clocks.sleep(LOCK_INTERVAL)
 
+    async def finish_removals(self) -> None:
+        """Wait until compacted and deleted rows are gone, if the member runs here. Nobody else would remove them."""
+        while (server := self._server) is not None and not server.outcome.done() and _is_removing(server):
+            await clocks.sleep(LOCK_INTERVAL)
+
     def _has_outdated_limit(self) -> bool:
         return self._server is not None and self._server.config.max_request_bytes < self._config.max_request_bytes
 
@@ -201,6 +207,16 @@ class DirectoryNode(Node):
         )
 
 
+def _is_removing(server: Server) -> bool:
+    member = server.member
+    driver = member.buckets.driver
+    return (
+        server.group.query(ReadStatus()).is_sweeping
+        or any(keyspace.compaction()[1] for keyspace in member.keyspaces.open())
+        or (driver is not None and bool(unfinished_deletions(driver.replica)))
+    )
+
+
 async def _mark_times(server: Server, timeout: float) -> None:
     """Record the time of the last revisions. A script ends before the next regular mark of `tasks.time_marks`.
 
@@ -228,6 +244,10 @@ class BlockingDirectoryNode(blocking.Node):
     def raise_limit(self, max_request_bytes: int) -> None:
         """See `DirectoryNode.raise_limit`."""
         self._running().wait(cast(DirectoryNode, self._wrapped).raise_limit(max_request_bytes))
+
+    def finish_removals(self) -> None:
+        """See `DirectoryNode.finish_removals`."""
+        self._running().wait(cast(DirectoryNode, self._wrapped).finish_removals())
 
     @property
     def is_lost(self) -> bool:

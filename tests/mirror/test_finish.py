@@ -29,9 +29,20 @@ async def renewed_ttl(keyspace):
     return (await keyspace.call("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))).TTL
 
 
+async def check_switched(keyspace):
+    @keyspace.transactional
+    async def read(t):
+        return await t.get("lock")
+
+    for call in (lambda: keyspace.get("lock"), read):
+        with pytest.raises(Refused, match="has stopped this keyspace's reads"):
+            await call()
+
+
 async def check_finished(keyspace, watch):
     assert await renewed_ttl(keyspace) == 0
-    for call in (lambda: anext(watch), lambda: keyspace.get("lock"), lambda: keyspace.watch("lock")):
+    await check_switched(keyspace)
+    for call in (lambda: anext(watch), lambda: keyspace.watch("lock")):
         with pytest.raises(Refused, match=ENDED):
             await call()
 
@@ -41,6 +52,7 @@ async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_
     async with Site(tmp_path, SERVE) as site:
         watch, source = await fill(site.old), site.copier().source
         await Switchover(Copier(source, Target(source.calls).in_keyspace("new"), site.lines.append), PAUSE).run()
+        await check_switched(site.old)
         assert await renewed_ttl(site.old) == 600
         assert await run(site.source, "mirror finish --keyspace new") == 0
         await check_finished(site.old, watch)
@@ -53,8 +65,7 @@ async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_
             assert await run(site.source, line) == 0
         await Switchover(site.copier(), PAUSE).run()  # To a standby.
         assert (await client(site, site.mirror.endpoints, "new").get("lock")).value == b"owner"
-        with pytest.raises(Refused, match=ENDED):
-            await site.new.get("lock")
+        await check_switched(site.new)
 
         site.etcdctl("alarm disarm")
         assert await run(site.source, "mirror unfence --mirror-is-separate") == 0
@@ -70,6 +81,7 @@ async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys):
         watches, finish = await asyncio.gather(*map(fill, old)), f"mirror finish --from {site.source.endpoints[0]}"
         assert await run(site.mirror, finish) == 1
         await Switchover(site.copier(), PAUSE).run()
+        await asyncio.gather(*map(check_switched, old))
         assert await run(site.mirror, f"mirror finish --from {site.mirror.endpoints[0]}") == 1
         assert await run(site.mirror, "mirror finish") == 1
         assert "add --source-is-down" in capsys.readouterr().err

@@ -23,6 +23,7 @@ from ostraka.client.watch import ResponseStream
 from ostraka.database.commands import KeyValue
 from ostraka.database.mirror.actions import (
     CLOSED,
+    EPOCH_BITS,
     OPEN,
     Append,
     Claim,
@@ -52,7 +53,6 @@ COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its key
 KEY_PREFIX_BYTES: Final = 64 << 10  # The part of a very long key that fits into a read at any mirror.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
-EPOCH_BITS: Final = 32  # The low bits of the id of a fence or an alarm. The others name its mirror.
 _ONLY_ROOT: Final = (3, True)  # The one auth version with a login below that of `--require-users`.
 _PROGRESS: Final = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 

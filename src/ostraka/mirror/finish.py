@@ -7,10 +7,9 @@ Evidence: tests/mirror/test_finish.py.
 
 from __future__ import annotations
 
-from ostraka.database.mirror.actions import FINISHED_FENCE, Finish, Phase
+from ostraka.database.mirror.actions import EPOCH_BITS, FINISHED_FENCE, Finish, Phase
 from ostraka.errors import Refused
 from ostraka.mirror.clusters import Source, Target
-from ostraka.mirror.copier import EPOCH_BITS
 
 
 async def finish_mirror(target: Target, source: Source | None, source_is_down: bool) -> None:

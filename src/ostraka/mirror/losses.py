@@ -1,4 +1,4 @@
-"""The losses of a switch: data that stays in the source, and requests that only the source accepts.
+"""The losses of a switch: data that stays in the source, requests that only the source accepts, and stale reads.
 
 Evidence: tests/mirror/test_losses.py.
 """
@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.database.commands.versions import VERSION_18
 from ostraka.errors import Refused
 from ostraka.mirror.copier import Copier
 
@@ -44,6 +45,11 @@ class Losses:
             self._copier.report(
                 f"warning: only the source accepts requests of over {self._max_request_bytes} bytes: if clients send "
                 "any, raise the mirror's --max-request-bytes"
+            )
+        if not await source.is_etcd() and (await source.read_status()).command_version < VERSION_18:
+            self._found_at_start.append(
+                f"the source has a command version below {VERSION_18}, so it may serve stale reads until `ostraka "
+                "mirror finish`: upgrade all its nodes"
             )
         mirrors, _ = await self._copier.target.standby_keyspaces()
         if deleted := sorted({mirror.keyspace for mirror in mirrors}.difference(await source.keyspaces())):

@@ -1,4 +1,4 @@
-"""A source after `ostraka mirror finish`, at each kind of node."""
+"""A source after `ostraka mirror switch` and `finish`, at each kind of node."""
 
 import time
 
@@ -8,14 +8,14 @@ from ostraka.api import etcd
 from ostraka.api.services import COPIER, MIRROR_STEP
 from ostraka.database.commands import encode
 from ostraka.database.mirror.actions import FINISHED_FENCE, Fence
-from ostraka.database.mirror.steps import FINISHED
+from ostraka.database.mirror.steps import FINISHED, SWITCHED
 from tests.server.sharded_calls import PUT, RANGE
 from tests.virtual.calls import Connection
 from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.medium
 
-
+SWITCH = (0xABCDEF << 32) + 1  # The id of its fence or alarm.
 PRESENT = [
     (RANGE, {"key": b"a"}),
     (RANGE, {"key": b"a", "serializable": True}),
@@ -45,6 +45,44 @@ def ports(request, tmp_path):
         yield [Connection(each, 2381) for each in (holder, member, spare)]
 
 
+def test_the_fence_of_a_switch_ends_reads_of_the_present_but_no_watch(ports):
+    first, watching, _ = ports
+    revision = first.ask(PUT, key=b"a", value=b"old").header.revision
+    watch = watching.watch_keys()
+    first.ask(MIRROR_STEP, copier=1, action=encode(Fence(SWITCH, True)))
+    for port in reversed(ports):
+        for path, fields in PRESENT:
+            assert port.ask(path, **fields) == SWITCHED.message, path
+        assert port.ask(RANGE, key=b"a", revision=revision).kvs[0].value == b"old"
+        assert port.ask(RANGE, [(COPIER, "1")], key=b"a").count == 1
+    time.sleep(2)
+    first.ask(MIRROR_STEP, copier=2, action=encode(Fence(SWITCH, False)))
+    for port in reversed(ports):
+        assert port.ask(RANGE, key=b"a").kvs[0].value == b"old"
+    watching.deliver()
+    assert not watch.outcome
+
+
+def test_only_the_alarm_of_a_switch_ends_reads(tmp_path):
+    def alarm(action, member):
+        port.ask("/etcdserverpb.Maintenance/Alarm", action=action, memberID=member, alarm="CORRUPT")
+
+    with virtual_cluster(tmp_path) as cluster:
+        [member] = cluster.found(1)
+        port = Connection(member)
+        alarm("ACTIVATE", port.ask(PUT, key=b"a", value=b"old").header.member_id)
+        assert port.ask(RANGE, key=b"a").count == 1
+        alarm("ACTIVATE", SWITCH)
+        member.kill()
+        member.start()
+        time.sleep(5)
+        port = Connection(member)
+        for path, fields in PRESENT:
+            assert port.ask(path, **fields) == SWITCHED.message, path
+        alarm("DEACTIVATE", SWITCH)
+        assert port.ask(RANGE, key=b"a").kvs[0].value == b"old"
+
+
 def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(ports):
     first, watching, idle = ports
 
@@ -64,14 +102,14 @@ def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(ports):
     watching.deliver()
     assert not any(waiters)
     fence(True)
-    assert idle.ask(RANGE, key=b"a") == FINISHED.message, "even the first read of a node"
+    assert idle.ask(RANGE, key=b"a") == SWITCHED.message, "even the first read of a node"
     watching.until(lambda: all(each.outcome for each in streams))
     watching.until(lambda: all(waiters))
     assert {outcome.message for [outcome] in waiters} == {FINISHED.message}
     for port in ports:
         streams.append(port.watch_keys())
         for path, fields in PRESENT:
-            assert port.ask(path, **fields) == FINISHED.message, path
+            assert port.ask(path, **fields) == SWITCHED.message, path
         assert port.ask(RANGE, key=b"a", revision=revision).kvs[0].value == b"old"
         assert port.ask(RANGE, [(COPIER, "1")], key=b"a").count == 1
         assert port.ask(RANGE, key=b"health").count == 0

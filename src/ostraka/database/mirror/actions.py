@@ -18,8 +18,11 @@ MAX_ACTION_BYTES: Final = 256 << 20
 
 MAX_DELETED_RANGES: Final = 128
 
+EPOCH_BITS: Final = 32
+"""The low bits of the id of a switch's fence or alarm. The others are random, and name its mirror."""
+
 FINISHED_FENCE: Final = (1 << 63) - 1
-"""The id of the fence that `ostraka mirror finish` adds. It also ends a source's renewals, reads and watches."""
+"""The id of the fence that `ostraka mirror finish` adds. It also ends a source's renewals and watches."""
 
 MIRROR_KEY: Final[bytes] = layout.MIRROR_STATE
 """The row with the `MirrorState`."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 from ostraka.api.services import COPIER
 from ostraka.database.commands import Failure, Range, ReadCurrent, Txn
 from ostraka.database.mirror.actions import FINISHED_FENCE, MirrorState, Phase, ReadFences, ReadMirror
-from ostraka.database.mirror.steps import FINISHED, STILL_LOADING
+from ostraka.database.mirror.steps import STILL_LOADING, SWITCHED
 from ostraka.model.consistency import (
     SESSION,
     STALENESS,
@@ -84,15 +84,20 @@ class Levels:
         return FINISHED_FENCE in self._fences
 
     @property
+    def _is_stopped(self) -> bool:
+        """True if a switch has stopped the default keyspace, so that its mirror may have newer keys."""
+        return bool(self._fences) or self.member.fence.is_of_switch
+
+    @property
     def may_refuse(self) -> bool:
         """False if `refusal` refuses no read now, as usual."""
-        return self._mirror.phase is _LOADING or self.is_finished
+        return self._mirror.phase is _LOADING or self._is_stopped
 
     def refusal(self, head: RequestHead, query: Range | Txn) -> Failure | None:
         """The refusal of a read at any level, or None. During a load, keys would seem deleted, or have old values."""
         if self._mirror.phase is _LOADING and COPIER not in head.metadata:
             return STILL_LOADING
-        return FINISHED if self.is_finished and reads_current(head, query) else None
+        return SWITCHED if self._is_stopped and reads_current(head, query) else None
 
     def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
         """True if a read need not wait."""

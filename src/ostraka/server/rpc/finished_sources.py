@@ -1,4 +1,7 @@
-"""The calls that a source refuses after `ostraka mirror finish`, since only its mirror has the current keys.
+"""The calls that a mirror's source refuses, since only the mirror has the current keys.
+
+Reads end with the writes, before the mirror opens, and resume if the switch is undone. Watches only fall silent until
+`ostraka mirror finish`, so that they outlast a switch that is undone.
 
 Reads at a named revision are still right. Backups and standbys still need the keys, and their cluster stays healthy.
 

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Final
 
 from ostraka.database.cluster.alarms import corrupt_members
-from ostraka.database.commands import ReadStatus, SetAlarm
+from ostraka.database.commands import ListNodes, ReadStatus, SetAlarm
+from ostraka.database.mirror.actions import EPOCH_BITS
 from ostraka.model.ids import MILLISECOND, Duration, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
@@ -32,6 +33,7 @@ class WriteFence:
     def __init__(self, host: Host, group: Group, pending_calls: Collection[PendingCall]) -> None:
         self.alarms: tuple[NodeId, ...] = ()  # While there are any, this node begins no write.
         self.confirmed: tuple[NodeId, ...] = ()  # The same, once they are durable and all earlier writes have ended.
+        self.is_of_switch = False  # True if a switch has raised one, and so has stopped the default keyspace.
         self.on_confirmed: Final[list[Callable[[], None]]] = []
         self._host: Final = host
         self._group: Final = group
@@ -48,6 +50,8 @@ class WriteFence:
         alarms = corrupt_members(self._group.query(ReadStatus()))
         if alarms != self.alarms:
             self.alarms, self.confirmed = alarms, ()
+            nodes = {node.id for node in self._group.query(ListNodes())}  # A corruption check names one of these.
+            self.is_of_switch = any(alarm >> EPOCH_BITS and alarm not in nodes for alarm in alarms)
             earlier = [pending for pending in self._pending_calls if pending.rpc.writes]
             Task(self._host, partial(self._confirm, earlier, alarms)).wake()
 

@@ -54,7 +54,7 @@ from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.election import Election, Observer, ShardedObserver
 from ostraka.server.services.locks.lock_queue import LockWaiter
 from ostraka.server.sharding.commands import caller_of, using_leases, work_of
-from ostraka.server.sharding.kv import ShardedKV, reply_of, unless_finished
+from ostraka.server.sharding.kv import ShardedKV, reply_of, unless_stopped
 from ostraka.server.sharding.lock_waiter import ShardedWaiter
 from ostraka.server.sharding.pages import hash_keys
 from ostraka.server.sharding.transactions import commit_sharded, reserve_sharded
@@ -110,7 +110,7 @@ class ShardedKeyspace(ServedKeyspace):
         return _packer(self.member.cluster_id, self.member.id, self._opened.ledger.epoch)
 
     def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
-        return unless_finished(rpc, query, self.execute(rpc, query))
+        return unless_stopped(rpc, query, self.execute(rpc, query))
 
     def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
         if isinstance(command, RegisterSession):

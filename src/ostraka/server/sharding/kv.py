@@ -27,7 +27,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
 from ostraka.database.features import Feature
-from ostraka.database.mirror.steps import FINISHED
+from ostraka.database.mirror.steps import SWITCHED
 from ostraka.database.mvcc import is_point_read
 from ostraka.database.ranges.listing import Counting
 from ostraka.database.txn import wants_previous_ranges
@@ -89,13 +89,13 @@ class ShardedKV(KeyspaceKV):
 
     def _query_snapshot(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
         if not _may_be_old(rpc, serializable):
-            return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of))
+            return unless_stopped(rpc, txn, coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of))
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Any]:
             return permitted(coordinator.ledger, version, coordinator.query(txn), is_local=True)
 
-        return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, begin, response_of))
+        return unless_stopped(rpc, txn, coordinate(rpc, lambda: txn, begin, response_of))
 
     def stream(self, rpc: Rpc, read: Read) -> Steps[Result]:
         query = read.as_range()
@@ -104,7 +104,7 @@ class ShardedKV(KeyspaceKV):
             whole = yield from self._read_snapshot(rpc, read)
             return as_stream_message(whole) if isinstance(whole, list) else whole
         choose = partial(rpc.sharded.coordinator.stream_snapshot, query)
-        snapshot = yield from unless_finished(rpc, query, reply_of(rpc, query, self._reading(rpc, read, choose)))
+        snapshot = yield from unless_stopped(rpc, query, reply_of(rpc, query, self._reading(rpc, read, choose)))
         if isinstance(snapshot, Failure):
             return snapshot
         return (yield from stream_pages(rpc, rpc.keyspace.packer, query, snapshot))
@@ -169,7 +169,7 @@ class ShardedKV(KeyspaceKV):
 
         Permissions are checked only now, since the snapshot tells if this node's users and roles are new enough.
         """
-        if snapshot is None or snapshot.is_finished or snapshot.permissions > self._access.state.version:
+        if snapshot is None or snapshot.is_stopped or snapshot.permissions > self._access.state.version:
             return {_NO_GROUP: points}
         ranges, newest, access = snapshot.ranges, snapshot.timestamp, self._access
         by_owner: dict[GroupId, _Points] = {}
@@ -212,7 +212,7 @@ class ShardedKV(KeyspaceKV):
             return rpc.keyspace.packer.header(revision)
 
         reading = coordinate(rpc, read.as_range, self._reading(rpc, read, packed), lambda _, response: response)
-        return unless_finished(rpc, read.as_range(), reading)
+        return unless_stopped(rpc, read.as_range(), reading)
 
     def _reading(self, rpc: Rpc, read: Read, read_at: Callable[[Timestamp], Work[Any]]) -> Callable[[int], Work[Any]]:
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable.
@@ -224,10 +224,11 @@ class ShardedKV(KeyspaceKV):
         return lambda version: permitted(rpc.sharded.coordinator.ledger, version, read_at(at), may_be_old)
 
 
-def unless_finished(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[Any]:
-    """Refuse a read of a finished source. Only the read's snapshot tells a node without the ledger about that."""
+def unless_stopped(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[Any]:
+    """Refuse a read of a stopped source. Only the read's snapshot tells a node without the ledger about that."""
     result = yield from reading
-    return FINISHED if rpc.keyspace.is_finished() and reads_current(rpc.call.head, query) else result
+    is_stopped = rpc.sharded.ledger.last_snapshot().is_stopped
+    return SWITCHED if is_stopped and reads_current(rpc.call.head, query) else result
 
 
 def _only_point_read(txn: Txn, serializable: bool) -> Read | None:

@@ -250,9 +250,15 @@ class Ledger(GroupMachine):
             case ReadClock():
                 if self._snapshot is None:
                     needed = {group: group_state.needed for group, group_state in self._groups.items()}
-                    state, is_finished = self._state, FINISHED_FENCE in self._mirror.fences
+                    state, fences = self._state, self._mirror.fences
                     self._snapshot = Snapshot(
-                        state.clock, needed, self._ranges.all(), state.forgotten, self._permissions, is_finished
+                        state.clock,
+                        needed,
+                        self._ranges.all(),
+                        state.forgotten,
+                        self._permissions,
+                        is_finished=FINISHED_FENCE in fences,
+                        is_fenced=bool(fences),
                     )
                 return self._snapshot
             case IsNewest():

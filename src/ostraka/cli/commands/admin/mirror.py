@@ -71,7 +71,7 @@ def follow(arguments: Sequence[str]) -> int:
 def switch(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror switch`. Returns the exit code."""
     parser = _copier_parser(
-        "switch", "Compare the source with its mirror at --endpoints, stop the source's writes, and open the mirror."
+        "switch", "Compare the source with its mirror at --endpoints, stop the source's calls, and open the mirror."
     )
     parser.add_argument(
         "--max-pause",
@@ -81,7 +81,9 @@ def switch(arguments: Sequence[str]) -> int:
         help="time without writes after which the switch is undone; default: 5",
     )
     parser.add_argument(
-        "--force", action="store_true", help="switch although the mirror lacks data, or would refuse some requests"
+        "--force",
+        action="store_true",
+        help="switch in spite of the risks that a refusal has named",
     )
     options = parser.parse_args(arguments)
     return _run_copier(parser, options, lambda copier: Switchover(copier, options.max_pause, options.force).run())
@@ -136,7 +138,7 @@ def failover(arguments: Sequence[str]) -> int:
 
 def unfence(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror unfence`. Returns the exit code."""
-    parser = _parser("unfence", "Let the keyspace at --endpoints accept writes again, after a switch has stopped it.")
+    parser = _parser("unfence", "Let the keyspace at --endpoints serve again, after a switch has stopped it.")
     parser.add_argument(
         "--mirror-is-separate",
         action="store_true",
@@ -314,7 +316,7 @@ def _line(reply: Any) -> str:
         line += " when last compared" if lag > PROGRESS_INTERVAL else ""
         line += f"; it has the {'' if reply.keyspace else 'default '}keyspace's changes that are older than {lag} s"
     if reply.fences:
-        stopped = "writes and reads" if FINISHED_FENCE in reply.fences else "writes"
+        stopped = "writes, reads and watches" if FINISHED_FENCE in reply.fences else "writes and reads"
         line += f". A switch to another keyspace has stopped the {stopped} of the keyspace {facts['keyspace']}"
     return f"{line}. Not copied: {', '.join(reply.not_copied)}" if reply.not_copied else line
 

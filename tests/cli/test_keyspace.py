@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.backup.etcd_file.contents import Summary, open_backup, summary
 from ostraka.cli.__main__ import main
+from tests.virtual.cluster import virtual_cluster
 
 from .conftest import Run, running_node
 
@@ -102,7 +104,24 @@ def test_each_restore_of_a_keyspace_continues_above_the_revisions_before_it(run:
         seen = revision(old)
         assert run("keyspace", "restore", new, file) == (0, f"1 keys are restored to the keyspace {new}\n")
         assert revision(new) > seen
-        assert "events are lost" in run("watch", "--keyspace", new, "--rev", str(seen + 1), "--count", "1", "z")[1]
+        assert "are compacted" in run("watch", "--keyspace", new, "--rev", str(seen + 1), "--count", "1", "z")[1]
+
+
+def test_only_root_restores_since_others_can_not_raise_the_revision(tmp_path: Path) -> None:
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1, "--bcrypt-cost=4")
+        cluster.client().put("a", "saved")
+        cluster.run("snapshot", "save", tmp_path / "file")
+        for words in (
+            *("keyspace create copy --sharded --groups 1", "user add root:pw", "user add ann:pw", "role add app"),
+            *("role grant-permission app readwrite --prefix '' --keyspace copy", "user grant-role ann app"),
+            *("user grant-role root root", "auth enable"),
+        ):
+            cluster.run(*shlex.split(words))
+        restore = "keyspace", "restore", "copy", tmp_path / "file"
+        assert "with the role root" in cluster.run(*restore, "--user=ann:pw", code=1)
+        cluster.run(*restore, "--user=root:pw")
+        assert "saved" in cluster.run("get", "a", "--keyspace=copy", "--user=ann:pw")
 
 
 def test_a_restored_keyspace_continues_above_its_backup_if_the_clock_is_behind(

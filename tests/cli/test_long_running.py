@@ -188,12 +188,13 @@ def test_a_watch_prints_past_and_new_changes(run: Run, node: str, client: Client
     assert command.stop()[0] == INTERRUPTED
 
 
-def test_a_watch_reports_compacted_revisions_and_continues(run: Run, client: Client) -> None:
+def test_a_watch_ends_at_compacted_revisions(run: Run, client: Client) -> None:
     first = client.put("gone", "1").revision
     last = client.put("gone", "2").revision
     client.compact(last)
     code, output = run("watch", "gone", "--rev", str(first), "--count", "1")
-    assert code == 0 and output.startswith("PUT\ngone\n2\n") and "are compacted" in output
+    assert code == 1 and "PUT" not in output and f"continue with --rev {last}" in output
+    assert run("watch", "gone", "--rev", str(last), "--count", "1") == (0, "PUT\ngone\n2\n")
 
 
 def test_a_lock_is_held_while_its_command_runs(node: str, client: Client, tmp_path: Path) -> None:

@@ -190,7 +190,8 @@ def test_exported_keys_are_imported_again(run, monkeypatch, encoding):
     given = run("export")[1] + '{"key": "100", "value": "replaced"}\n\n' + lines
     run("lease", "revoke", "e1")
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(given.replace("\n", "\r\n").encode(encoding))))
-    assert run("import") == (0, "303 keys are imported; 1 keys with a lease are skipped\n")
+    code, shown = run("import")
+    assert code == 1 and "303 keys are imported, without the 1 skipped" in shown and "skipped b'lock'" in shown
     assert run("export") == (0, lines)
     assert run("export", "em") == (0, '{"key":"empty","value":""}\n')
 

@@ -70,7 +70,7 @@ async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp
         lossy.one_in = 0
         for each in followers:  # With such quick polls, they might take a busy switch for a dead one.
             await stop(each)
-        await Switchover(site.copier(), 30).run()
+        await Switchover(site.copier(), 30, force=await site.copier().exposes_users()).run()
         await site.follow()
         for write in (old.put("k", ""), old.delete("k"), site.grant(9, 5), old.compact(first)):
             with pytest.raises(Refused, match="corrupt cluster"):

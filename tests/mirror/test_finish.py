@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database.mirror.actions import Phase
-from ostraka.errors import Refused
+from ostraka.errors import Refused, Unavailable
 from ostraka.harness.cluster import SERVE
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.copier import Copier
@@ -74,7 +74,7 @@ async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_
         assert (await site.old.get("lock")).value == b"in use again"
 
 
-async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys):
+async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys, monkeypatch):
     async with Site(tmp_path, SERVE) as site:
         assert await run(site.source, "keyspace create orders --sharded --groups 1") == 0
         old = [client(site, site.source.endpoints, name) for name in ("", "orders")]
@@ -90,6 +90,12 @@ async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys):
         assert [await renewed_ttl(each) for each in old] == [600, 600]
         assert await run(site.mirror, finish) == 0
         await asyncio.gather(*map(check_finished, old, watches))
+
+        async def without_orders(target):
+            return [], {"orders": Unavailable("no leader")}
+
+        monkeypatch.setattr(Target, "standby_keyspaces", without_orders)
+        assert await run(site.mirror, "mirror status") == 1 and "orders is not shown" in capsys.readouterr().err
 
 
 async def test_a_running_etcd_is_not_finished(tmp_path, capsys):

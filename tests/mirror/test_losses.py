@@ -71,6 +71,8 @@ async def test_etcd_s_larger_requests_need_force_and_its_stop_outlasts_a_full_qu
         add_role = "/etcdserverpb.Auth/RoleAdd", etcd.AuthRoleAddRequest(name="new")
         with pytest.raises(PermissionDenied):
             await ann.call(*add_role)
+        with pytest.raises(NotExecuted, match="--force") as refusal:
+            await Switchover(site.copier(), PAUSE).run()
         (copier := site.copier()).report = lambda line: (
             site.etcdctl("del large", "put late " + "v" * 100_000) if "stopping" in line else site.lines.append(line)
         )
@@ -81,7 +83,7 @@ async def test_etcd_s_larger_requests_need_force_and_its_stop_outlasts_a_full_qu
         with suppress(PermissionDenied):
             await ann.call(*add_role)
             is_protected = False
-        assert is_protected != any("can change users and roles" in each for each in site.lines)
+        assert is_protected != ("can change users and roles" in str(refusal.value))
         with pytest.raises(NoSpace):
             await site.old.put("k", "v" * 1_000_000)
         with pytest.raises(Refused, match="corrupt cluster"):

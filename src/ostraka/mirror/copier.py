@@ -53,6 +53,7 @@ COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its key
 KEY_PREFIX_BYTES: Final = 64 << 10  # The part of a very long key that fits into a read at any mirror.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
+EXPOSED_USERS: Final = "while a switch stops etcd 3.5, its clients can change users and roles, and so read all keys"
 _ONLY_ROOT: Final = (3, True)  # The one auth version with a login below that of `--require-users`.
 _PROGRESS: Final = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 
@@ -273,15 +274,13 @@ class Copier:
         for alarm in [alarm for alarm in sorted(alarms) if self.alarm - self.epoch < alarm < self.alarm]:
             await self.resume_source(alarm)
             self.report("a switch was not completed: the source accepts writes again")
-            await self.warn_of_unprotected_users("Check its users and roles, since the mirror copies them")
+            if await self.exposes_users():
+                self.report(f"warning: {EXPOSED_USERS}: check its users and roles, since the mirror copies them")
 
-    async def warn_of_unprotected_users(self, advice: str) -> None:
+    async def exposes_users(self) -> bool:
+        """True if `EXPOSED_USERS` applies to the source."""
         _, requires_login = await self.source.auth_version()
-        if requires_login and await self.source.is_etcd_3_5():
-            self.report(
-                "warning: while a switch stops etcd 3.5, each of its clients can change users and roles, and so read "
-                f"all keys. {advice}"
-            )
+        return requires_login and await self.source.is_etcd_3_5()
 
     async def not_copied(self) -> list[str]:
         """Descriptions of the data that a switch would stop, and leave behind."""

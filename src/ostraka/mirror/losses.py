@@ -1,4 +1,4 @@
-"""The losses of a switch: data that stays in the source, requests that only the source accepts, and stale reads.
+"""The losses of a switch: data that stays in the source, requests that only the source accepts, stale reads, leaks.
 
 Evidence: tests/mirror/test_losses.py.
 """
@@ -11,7 +11,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.database.commands.versions import VERSION_18
 from ostraka.errors import Refused
-from ostraka.mirror.copier import Copier
+from ostraka.mirror.copier import EXPOSED_USERS, Copier
 
 MAX_SHOWN_KEY_BYTES: Final = 100
 MAX_PROBED_OPERATIONS: Final = 100_000  # A higher limit of the mirror is not compared with the source's.
@@ -51,6 +51,8 @@ class Losses:
                 f"the source has a command version below {VERSION_18}, so it may serve stale reads until `ostraka "
                 "mirror finish`: upgrade all its nodes"
             )
+        if await self._copier.exposes_users():
+            self._found_at_start.append(f"{EXPOSED_USERS}: upgrade it, or let only trusted clients reach it")
         mirrors, _ = await self._copier.target.standby_keyspaces()
         if deleted := sorted({mirror.keyspace for mirror in mirrors}.difference(await source.keyspaces())):
             self._found_at_start.append(

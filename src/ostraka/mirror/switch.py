@@ -90,7 +90,6 @@ class Switchover:
         copier, claimed = self._copier, self._claimed
         stops_cluster = copier in claimed and not self._target.keyspace
         comparisons = {mirror: Comparison(mirror, self._force) for mirror in claimed}
-        await copier.warn_of_unprotected_users("Let only trusted clients reach it, and shut it down after the switch")
         for compare in (Comparison.of_all, Comparison.of_recent):
             for mirror in claimed:
                 await _named(mirror, compare(comparisons[mirror]))

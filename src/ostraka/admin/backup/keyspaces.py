@@ -82,7 +82,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     source, revision = totals.hash, max(totals.revision, 1)
     if not _is_closed_for(client, closed.target, source, reporter):
         with another_client(client, keyspace=name) as inner:
-            return _fill_open_keyspace(inner, name, snapshot, revision, reporter)
+            return _fill_open_keyspace(inner, name, snapshot, revision)
     advance = reporter.progress("wrote", totals.total_key, "keys")
     try:
         for count in closed.load(source, snapshot, ttls, revision):
@@ -111,10 +111,10 @@ def _is_closed_for(client: Client, target: Target, source: int, reporter: Report
     return bool(status.phase in (Phase.LOADING, Phase.FOLLOWING) and (not status.epoch or status.source == source))
 
 
-def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: int, reporter: Reporter) -> int:
+def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: int) -> int:
     count = 0
     try:
-        for written in put_keys(client, name, file, dict(lease_ttls(file)), revision, reporter):
+        for written in put_keys(client, name, file, dict(lease_ttls(file)), revision):
             count += written
     except OstrakaError as error:
         if not count:
@@ -125,9 +125,7 @@ def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: in
     return count
 
 
-def put_keys(
-    client: Client, name: str, file: BboltFile, ttls: dict[int, int], revision: int, reporter: Reporter
-) -> Iterator[int]:
+def put_keys(client: Client, name: str, file: BboltFile, ttls: dict[int, int], revision: int) -> Iterator[int]:
     """Fill the client's keyspace, which is open and empty, by ordinary writes. Yields the number of keys after each."""
 
     def require_empty(reader: Client | Transaction) -> None:
@@ -138,7 +136,11 @@ def put_keys(
     try:
         client.call(f"{KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=next_revision(revision)))
     except Refused as error:
-        reporter.warn(f"the keys may get lower revisions than clients have seen, so restart these clients: {error}")
+        reason = str(error).removesuffix("; nothing was done")
+        raise Refused(
+            f"the keys would get lower revisions than clients have seen, since {reason}: restore them with the role "
+            "root, or copy them with `ostraka export` and `import`; nothing was written"
+        ) from error
     # Of two restores at the same time, only one may begin.
     yield from put_all(client, (pair for pair in newest_pairs(file) if not pair.lease), require_empty)
     if ttls:

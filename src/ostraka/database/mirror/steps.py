@@ -42,7 +42,7 @@ def _refusal(reason: str, code: Code = Code.FAILED_PRECONDITION) -> Failure:
 READ_ONLY: Final = _refusal("this cluster is a mirror: write to its source, or run `ostraka mirror switch`")
 KEYSPACE_READ_ONLY: Final = _refusal("this keyspace is a mirror: use its source, or run `ostraka mirror switch`")
 STILL_FENCED: Final = (
-    "refuses reads and writes, as since `ostraka mirror switch`: use its mirror, or run `ostraka mirror unfence`"
+    "refuses writes and reads, as since `ostraka mirror switch`: use its mirror, or run `ostraka mirror unfence`"
 )
 FENCED: Final = _refusal("`ostraka mirror switch` has stopped this keyspace's writes: use the mirror that replaces it")
 SWITCHED: Final = _refusal("`ostraka mirror switch` has stopped this keyspace's reads: use the mirror that replaces it")

@@ -48,16 +48,18 @@ def members(arguments: Sequence[str]) -> int:
     """Run `ostraka members`. Returns the exit code."""
     options = command_parser("members", "List the members of the cluster.").parse_args(arguments)
     options.output = options.output or "table"
+    code = DONE
     if options.cluster_keys and len(options.endpoints) > 1:
         try:
             print_reply(options, _confirmed_members(options), lambda reply: [], _MEMBERS_TABLE)
         except OstrakaError as error:
             print(printable(f"ostraka members: any list below is the claim of one member: {error}"), file=sys.stderr)
+            code = NOT_DONE
         else:
             print("f + 1 members confirm the ids; names and URLs are each member's own claim", file=sys.stderr)
             return DONE
     request = etcd.MemberListRequest(linearizable=True)
-    return send_request(options, "/etcdserverpb.Cluster/MemberList", request, lambda reply: [], _MEMBERS_TABLE)
+    return send_request(options, "/etcdserverpb.Cluster/MemberList", request, lambda reply: [], _MEMBERS_TABLE) or code
 
 
 def _confirmed_members(options: argparse.Namespace) -> Any:

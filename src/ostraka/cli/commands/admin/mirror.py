@@ -92,7 +92,7 @@ def switch(arguments: Sequence[str]) -> int:
 def status(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror status`. Returns the exit code."""
     parser = _parser("status", "Show the phase of a mirror, and its lag.")
-    return _run(parser.parse_args(arguments), Target.read_status)
+    return _run(parser.parse_args(arguments), Target.read_status, if_unshown=NOT_DONE)
 
 
 def finish(arguments: Sequence[str]) -> int:
@@ -245,13 +245,14 @@ def _run_copier(
     return _run(options, copy)
 
 
-def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) -> int:
-    """Do the work, and print the mirror's status after it. Returns the exit code."""
+def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]], if_unshown: int = DONE) -> int:
+    """Do the work, and print the mirror's status after it. `if_unshown`: the exit code if that lacks a keyspace."""
+    unshown: list[str] = []
 
     async def run() -> list[Any]:
         async with AsyncExitStack() as opened:
             await work(target := Target(_connect(options, opened)))
-            return [target.status, *await _keyspace_statuses(target)]
+            return [target.status, *await _keyspace_statuses(target, unshown)]
 
     try:
         replies = asyncio.run(run())
@@ -266,18 +267,20 @@ def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) 
     columns = [name.replace("_", " ").upper() for name in facts]
     rows = [list((row | {"not_copied": ", ".join(row["not_copied"])}).values()) for row in (facts, *others)]
     print_as(options.output, [_line(reply) for reply in replies], columns, rows, facts | {"keyspaces": others})
-    return DONE
+    for reason in unshown:
+        _report(f"warning: {reason}")
+    return if_unshown if unshown else DONE
 
 
-async def _keyspace_statuses(target: Target) -> list[Any]:
-    """The statuses of a standby's sharded keyspaces. The command's work is done, so errors are only warnings."""
+async def _keyspace_statuses(target: Target, unshown: list[str]) -> list[Any]:
+    """The statuses of a standby's sharded keyspaces. Errors are added to `unshown`, since the work is done."""
     try:
         mirrors, errors = await target.standby_keyspaces()
     except OstrakaError as error:
-        _report(f"warning: sharded keyspaces are not shown: {error}")
+        unshown.append(f"sharded keyspaces are not shown: {error}")
         return []
     for name, reason in errors.items():
-        _report(f"warning: the keyspace {name} is not shown: {reason}")
+        unshown.append(f"the keyspace {name} is not shown: {reason}")
     return [mirror.status for mirror in mirrors]
 
 

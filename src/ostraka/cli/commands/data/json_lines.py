@@ -74,7 +74,7 @@ def import_keys(arguments: Sequence[str]) -> int:
     parser = command_parser(
         "import",
         'Put the keys of a file with lines such as {"key": "a", "value": "1"}. Existing keys are overwritten. All '
-        "lines are checked before the first is written. Lines with a lease are skipped.",
+        "lines are checked before the first is written. Lines with a lease are skipped and named.",
     )
     parser.add_argument("file", type=path_text, nargs="?", default="-", help="default: standard input")
     add_keyspace_option(parser)
@@ -86,36 +86,36 @@ def import_keys(arguments: Sequence[str]) -> int:
             copy = stack.enter_context(TemporaryFile())
             shutil.copyfileobj(sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb")), copy)
             collections = stack.enter_context(closing(Plan()))
-            leased, planned = _plan_collections(_pairs(copy, name), collections)
-            plain = (pair for pair in _pairs(copy, name) if pair is not None and kind_of(pair.key) is Kind.PLAIN)
+            planned = _plan_collections(_pairs(copy, name), collections)
+            plain = (pair for pair in _pairs(copy, name) if not pair.lease and kind_of(pair.key) is Kind.PLAIN)
             client = stack.enter_context(open_client(options))
             for written in put_all(client, plain):
                 count += written
             try:
-                refused = write_plan(client, collections, TERMINAL)
+                skipped = write_plan(client, collections, TERMINAL)
             except FAILURES as error:
                 return print_error(OutcomeUnknown(f"{error}; the import is incomplete: import the file again"))
-            count += planned - refused
+            count += planned - skipped
     except FAILURES as error:
         if count:
             return print_error(OutcomeUnknown(f"{error}; but {count} keys were imported before: import the file again"))
         return print_error(error if isinstance(error, OstrakaError) else Refused(f"{error}; nothing was written"))
-    skipped = f"; {leased} keys with a lease are skipped" if leased else ""
-    print_result(options.output, f"{count} keys are imported{skipped}", keys=count, skipped=leased)
-    return NOT_DONE if refused else DONE
+    line = f"{count} keys are imported" + (f", without the {skipped} skipped keys above" if skipped else "")
+    print_result(options.output, line, keys=count, skipped=skipped)
+    return NOT_DONE if skipped else DONE
 
 
-def _plan_collections(pairs: Iterator[Any], plan: Plan) -> tuple[int, int]:
-    """Plan the keys of collections, whose indexes plain puts would damage. Counts the leased and the planned keys."""
-    leased = planned = 0
+def _plan_collections(pairs: Iterator[Any], plan: Plan) -> int:
+    """Plan the keys of collections, whose indexes plain puts would damage, and skip those with a lease. Counts both."""
+    planned = 0
     plan.begin()
     for pair in pairs:
-        if pair is None:
-            leased += 1
+        if pair.lease:
+            plan.skip(pair.key, "it has a lease or a TTL, and would stay for ever here")
         elif kind_of(pair.key) is not Kind.PLAIN:
             plan.add(PlannedWrite(pair.key, pair.value, None))
             planned += 1
-    return leased, planned
+    return planned + sum(1 for _ in plan.skipped())
 
 
 def _fields(data: bytes) -> tuple[str | None, bytes | None]:
@@ -132,7 +132,7 @@ def _data(name: str, text: str | None, data: bytes | None) -> bytes:
 
 
 def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
-    """The `KeyValue` of each line. None for a key with a lease, which would stay for ever here. Raises Refused."""
+    """The `KeyValue` of each line. Its `lease` is 1 if the line has any. Raises Refused."""
     number = 1
     try:
         for text in read_lines(file, MAX_LINE_CHARACTERS):
@@ -141,7 +141,7 @@ def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
                 key, value = _data("key", line.key, line.key_base64), _data("value", line.value, line.value_base64)
                 if not key:
                     raise ValueError("the key is empty")
-                yield None if line.lease else etcd.KeyValue(key=key, value=value)
+                yield etcd.KeyValue(key=key, value=value, lease=int(bool(line.lease)))
             number += 1
     except NotText as error:
         raise Refused(f"{name}, {error}; nothing was written") from None

@@ -20,7 +20,7 @@ from ostraka.cli.request import (
 )
 from ostraka.client import Event
 from ostraka.client.results import KeyValue
-from ostraka.errors import EventsLost, OstrakaError
+from ostraka.errors import EventsLost, OstrakaError, Refused
 from ostraka.text import printable
 
 COLUMNS = ("event", "revision", "key", "value")
@@ -56,14 +56,13 @@ def watch(arguments: Sequence[str]) -> int:
             if options.output == "table":
                 print("  ".join(COLUMNS), flush=True)
             while True:
-                try:
-                    print_event(next(events), options.output, options.hex)
-                except EventsLost as lost:
-                    print(f"ostraka: {lost}", file=sys.stderr)
-                    continue
+                print_event(next(events), options.output, options.hex)
                 remaining -= 1
                 if not remaining:
                     return DONE
+    except EventsLost as lost:  # A script would not notice a gap in the output.
+        advice = f"read the keys again, and continue with --rev {lost.last + 1}"
+        return print_error(Refused(f"the changes of the revisions {lost.first} to {lost.last} are compacted: {advice}"))
     except OstrakaError as error:
         return print_error(error)
 

@@ -54,6 +54,22 @@ def test_each_change_has_the_context_of_the_last_read_or_change():
     assert [(each.context, each.observed) for each in sent[1:]] == [(b"", b"1"), (b"", b"2"), (b"3", b"")]
 
 
+async def test_each_field_of_a_map_has_its_own_context():
+    sent = []
+
+    async def unary(path, request, timeout, **options):
+        sent.append(request)
+        return etcd.BucketGetResponse(context=b"%d" % len(sent))
+
+    scripted = SimpleNamespace(unary=unary, loop=asyncio.get_running_loop(), timeout=1)
+    user = AsyncBucket(scripted, "users", Quorums(), None).map("alice")
+    await user.value()
+    await user.set("tags").add("x")
+    await user.register("name").assign("Alice")
+    await user.set("tags").remove("x")  # The reply to the assignment lacks the addition.
+    assert [(each.context, each.observed) for each in sent[1:]] == [(b"", b"1"), (b"1", b""), (b"", b"2")]
+
+
 async def test_a_change_is_not_sent_to_a_member_that_is_paused(monkeypatch):
     """No other member could make the change then, because the paused one may still execute it."""
     monkeypatch.setattr(calls, "MAX_SILENCE", 0.0)

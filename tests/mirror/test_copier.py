@@ -244,8 +244,9 @@ async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tm
         await source.set_alarm(1, False)
         await only_the_source_writes()
 
+        last = await site.old.range(prefix="")
         await switch_with(site.copier(), lose_reply)
-        await site.equal()
+        assert (await site.new.range(prefix="")).kvs == last.kvs
         await site.new.put("k", "v")
         assert len(await source.alarms()) == 1
         await asyncio.to_thread(main, ["doctor", WAIT, "--endpoints", *site.source.endpoints])

@@ -79,8 +79,9 @@ async def test_etcd_and_the_default_keyspace_move_into_sharded_keyspaces(tmp_pat
         with pytest.raises(NotExecuted, match="killed"):
             await switch_with(copier_into(site, "own", site.mirror.endpoints), die)
         await site.new.put("k", "default")
+        last = await site.new.get("k")
         await switch_with(copier_into(site, "own", site.mirror.endpoints), lose_reply)
-        assert await client(site, site.mirror.endpoints, "own").get("k") == await site.new.get("k")
+        assert await client(site, site.mirror.endpoints, "own").get("k") == last
         with pytest.raises(Refused, match="has stopped this keyspace"):
             await site.new.delete("k")
         await orders.put("z", "other keyspaces go on")

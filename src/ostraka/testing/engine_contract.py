@@ -5,6 +5,8 @@ pytest --pyargs ostraka.testing.engine_contract --ostraka-engine module:ENGINE
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from ostraka.consensus.engines import find_engine
@@ -123,6 +125,33 @@ def test_a_minority_can_neither_decide_nor_read(engine: Consensus) -> None:
     assert cluster.ended[token] == "Commit"
     cluster.heal()
     cluster.run(5000)
+    cluster.check_end()
+
+
+@pytest.mark.parametrize("fault", ["cut off", "cut off with a peer", "mute"])
+@pytest.mark.parametrize("is_leader", [False, True], ids=["follower", "leader"])
+def test_a_request_that_was_given_up_is_not_repeated(engine: Consensus, is_leader: bool, fault: str) -> None:
+    """The caller may have written a newer value through another member, which the old request would replace."""
+    has_peer = fault == "cut off with a peer"
+    cluster = with_leader(engine, nodes=7 if has_peer else 4)
+    followers = [n for n in cluster.members if n != cluster.leader()]
+    away = cluster.leader() if is_leader else followers[0]
+    assert away is not None
+    minority = [away, followers[-1]] if has_peer else [away]
+    others = [n for n in cluster.members if n not in minority]
+    cluster.cut = set(product(minority, others))
+    if fault != "mute":
+        cluster.cut.update(product(others, minority))
+    (old,) = cluster.propose(away)
+    cluster.run(20_000)
+    assert cluster.ended[old] in ("Lost", "Rejected")
+    (new,) = cluster.propose(others[0])
+    cluster.run(500)
+    cluster.heal()
+    cluster.run(10_000)
+    (last,) = cluster.propose(away)
+    cluster.run(500)
+    assert cluster.executed == [cluster.payload[new], cluster.payload[last]]
     cluster.check_end()
 
 

@@ -10,10 +10,17 @@ from ostraka.consensus.pbft.roles import Primary
 from ostraka.consensus.pbft.state import WINDOW, ExecutedBatches
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Save, Why
-from ostraka.model.events import Propose, Read, SaveFailed
+from ostraka.model.events import Propose, Read, Receive, SaveFailed
+from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, request_count
 
 from .lone import Lone, batch, commit, forward, new_view, pre_prepare
+
+
+def hear_all(lone: Lone, milliseconds: int) -> None:
+    """Let time pass. At its end, each other member reports that it is in view 0."""
+    lone.now += milliseconds * MILLISECOND
+    lone.do(*[Receive(node, Report(0, True, 0, 0)) for node in (1, 3, 4)])
 
 
 def test_each_batch_is_executed_once_in_any_order() -> None:
@@ -59,13 +66,12 @@ def test_a_large_batch_has_more_time_before_others_get_it_and_suspect_the_primar
     lone = Lone()
     lone.do(Propose(((1, Request(bytes(RESEND_BYTES))),)))
     assert lone.sends(Forward)
-    lone.wait(999)
+    hear_all(lone, 999)
     assert not lone.sends(Forward)
     lone.wait(1)
     assert lone.sends(Forward)
     for _ in range(19):
-        lone.wait(100)
-        lone.receive(1, Report(0, True, 0, 0))
+        hear_all(lone, 100)
     assert not lone.replica.suspects
     lone.wait(200)
     assert lone.replica.suspects
@@ -123,7 +129,6 @@ def test_every_request_ends_after_a_timeout() -> None:
     for _ in range(10):
         lone.wait(500)
     assert lone.all(Lost) == [Lost((7,))] and lone.all(Rejected) == [Rejected((8,), Why.NO_LEADER, 1)]
-    assert 1 in lone.replica.own_requests.open, "the batch is still sent again, so that no number is missing"
 
 
 def own(lone: Lone, index: int, number: int) -> Done:
@@ -135,6 +140,28 @@ def own(lone: Lone, index: int, number: int) -> Done:
         lone.receive(node, commit(of, node))
     lone.save()
     return lone.all(Done)[0]
+
+
+def test_an_abandoned_batch_is_not_repeated_and_the_next_one_outdates_it() -> None:
+    lone = Lone()
+    lone.propose(1)
+    old = lone.said(Forward).batch
+    hear_all(lone, 3000)
+    lone.propose(2)
+    younger = lone.said(Forward).batch
+    hear_all(lone, 2000)
+    assert lone.all(Lost) == [Lost((1,))]
+    assert {send.message.batch for send in lone.sends(Forward)} == {younger}
+
+    lone.propose(3)
+    assert not lone.sends(Forward), "a new incarnation would outdate the younger batch, too"
+    assert own(lone, 1, 2).named == (Named(1, 0, (2,)),)
+    lone.do()
+    (send,) = lone.sends(Forward)
+    assert send.after == lone.all(Save)[0].token, "after a crash, the node must not use the incarnation again"
+    assert lone.replica.executed_batches.is_due(old)
+    assert own(lone, 2, 1).named == (Named(2, 0, (3,)),)
+    assert not lone.replica.executed_batches.is_due(old) and lone.replica.own_requests.size == 0
 
 
 def test_callers_are_matched_with_their_batches_and_reads_get_an_index() -> None:

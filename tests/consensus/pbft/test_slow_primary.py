@@ -120,7 +120,8 @@ def test_a_backup_grants_the_primary_the_time_of_its_own_slow_saves_and_no_more(
     lone.receive(3, forward(batch(b"withheld", number=2)))
     waited = 0
     while not lone.replica.suspects:
-        lone.receive(1, Report(0, True, 0, 0))
+        for node in (1, 3):
+            lone.receive(node, Report(0, True, 0, 0))
         lone.wait(100)
         waited += 100
     assert waited == 2800

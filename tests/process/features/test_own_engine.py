@@ -58,6 +58,7 @@ def test_the_contract_names_the_features_that_the_example_lacks(tmp_path):
     assert set(re.findall(r"^FAILED \S*::test_(\w+)", done.stdout, re.MULTILINE)) == {
         "each_member_soon_executes_the_decided_entries",
         "a_minority_can_neither_decide_nor_read",
+        "a_request_that_was_given_up_is_not_repeated",
         "a_member_that_missed_much_catches_up_by_a_snapshot",
         "a_quorum_that_is_back_after_a_power_cut_goes_on",
     }

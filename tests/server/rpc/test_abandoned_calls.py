@@ -333,3 +333,14 @@ def test_a_change_of_a_bucket_ends_while_it_waits_for_other_members(replicas, si
     value = str(Call(cluster, node, service + "Get", read=replicas, **key).reply().value)
     assert "kept" in value and "late" not in value
     assert isinstance(error, NotExecuted)
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos", "pbft"])
+def test_a_put_that_timed_out_behind_a_cut_does_not_replace_a_newer_one(engine):
+    cluster = Cluster(engine)
+    Call(cluster, cluster.follower, PUT, key=b"a", value=b"first").reply()
+    cluster.separate([cluster.follower], cluster.nodes, 0)
+    assert isinstance(Call(cluster, cluster.follower, PUT, key=b"a", value=b"old").error(), OutcomeUnknown)
+    Call(cluster, cluster.leader_id, PUT, key=b"a", value=b"new").reply()
+    cluster.reunite()
+    assert Call(cluster, cluster.follower, RANGE, key=b"a").reply().kvs[0].value == b"new"

@@ -37,5 +37,6 @@ def proceed(replica: Replica) -> None:
 
 def request_entry(replica: Replica) -> None:
     """Keep the log growing during the recovery, also in an idle cluster."""
-    if replica.lost_votes is not None and replica.is_member and not replica.own_requests.open:
-        requests.seal(replica, replica.own_requests)
+    callers = replica.own_requests
+    if replica.lost_votes is not None and replica.is_member and not callers.open and callers.has_capacity():
+        requests.seal(replica, callers)

@@ -1,7 +1,7 @@
 """A replica of PBFT: its state, and the operations that the rules share.
 
 Follows:  Castro and Liskov, OSDI '99, §4 (the algorithm), §4.2 (the state of a replica).
-Words:    a turn is one call of `step`. An incarnation is the time from one start of the replica to the next.
+Words:    a turn is one call of `step`. `requests` explains incarnations.
 Departs:  saves and signature checks are asynchronous. A message waits until its signatures are verified, so no handler
           ever sees a forged message.
 Evidence: tests/consensus/test_engine_contract.py, all of invariants.py.
@@ -207,17 +207,19 @@ class Replica:
         since = self.now - self.settings.election_timeout
         return [node for node, heard in self.reports.heard.items() if heard >= since]
 
+    def hears_quorum(self) -> bool:
+        return self.configuration.quorum({self.id, *self.alive()})
+
     def leading(self) -> NodeId:
         """The primary of the view in which a quorum is active; 0 if there is none, or if no quorum is reachable.
 
         If this replica is the only one that has left the view, it still gets decided entries, and forwards requests.
         """
-        there = self.alive()
-        if not self.configuration.quorum({self.id, *there}):
+        if not self.hears_quorum():
             return 0
         if self.takes_part:
             return self.leader
-        heard = [(node, self.reports.latest[node]) for node in there if node in self.reports.latest]
+        heard = [(node, self.reports.latest[node]) for node in self.alive() if node in self.reports.latest]
         for view in sorted({report.view for _, report in heard}):
             if self.configuration.quorum({node for node, report in heard if report.active and report.view == view}):
                 return self.configuration.primary(view)

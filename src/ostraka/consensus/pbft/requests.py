@@ -2,9 +2,9 @@
 
 Follows:  Castro and Liskov, OSDI '99, §4.1 (clients), §4.5.2 (timers); TOCS '02, §5.5 (request queues).
 Words:    here the paper's client is a node, which acts for its callers. The node signs ("seals") batches of their
-          requests, and sends each batch until it is executed. Executed batches are recorded. An expected batch
-          was sent to all members, because the primary did not order it in time. The incarnation of a node is the time
-          from one start to the next; incarnations are numbered.
+          requests, and sends each batch until it is executed, or its callers have an unknown outcome. Executed batches
+          are recorded. An expected batch was sent to all members, because the primary did not order it in time. Each
+          start of a node begins a new incarnation, and so does an abandoned batch; incarnations are numbered.
 Departs:  the paper's client has one open request and a time stamp. Here a node has a window of numbered batches, which
           may be executed in any order. A read waits for the execution of a batch, which may be empty.
 Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/test_engine_contract.py.
@@ -34,7 +34,7 @@ INCARNATION_STEP_BITS: Final = 24
 """The number of an incarnation exceeds that of the previous one by a random number with this many bits."""
 
 REPLY_TIMEOUTS: Final = 5
-"""Number of election timeouts after which a caller gets an unknown outcome. The node still repeats the batch."""
+"""Number of election timeouts after which a caller gets an unknown outcome."""
 
 
 # Requests of this node's callers.
@@ -79,7 +79,7 @@ def begin_to_wait(replica: Replica) -> None:
 def holds_requests(replica: Replica) -> bool:
     """True if requests stay out of batches, since this replica seems to be cut off.
 
-    A sealed batch can't be withdrawn: it is repeated until it is executed, perhaps minutes after its callers have left.
+    A sealed batch can't be withdrawn, so its callers would get an unknown outcome.
     A replica that hears no quorum may still be served through one peer. An empty batch finds that out.
     """
     is_served = replica.now <= replica.own_requests.executed_at + replica.settings.election_timeout
@@ -105,7 +105,9 @@ def is_due(replica: Replica) -> bool:
 def submit(replica: Replica) -> None:
     """Send new batches to the primary. Send batches that are not executed in time to all members. (§4.1)"""
     callers = replica.own_requests
-    if replica.executed_batches.incarnation_of(replica.id) > replica.incarnation:
+    expire(replica, callers)
+    is_outdated = replica.executed_batches.incarnation_of(replica.id) > replica.incarnation  # An older disk copy.
+    if is_outdated or (callers.has_gap and not any(batch.has_callers for batch in callers.open.values())):
         begin_later_incarnation(replica, callers)
     while needs_batch(replica) and is_due(replica):
         seal(replica, callers)
@@ -114,17 +116,21 @@ def submit(replica: Replica) -> None:
             # The interval grows with the view timeout.
             open_batch.again_at = replica.now + replica.view_timeout * intervals(open_batch.forward.batch)
             send_to_all(replica, open_batch.forward)
-    expire(replica, callers)
+    if replica.expected_requests.forwards and not replica.hears_quorum():
+        # This replica may be cut off, and would pass the batches on when it returns. Their origins repeat those that
+        # still have callers.
+        replica.expected_requests.forwards.clear()
 
 
 def begin_later_incarnation(replica: Replica, callers: OwnRequests) -> None:
-    """Continue after the last executed incarnation, which an older disk copy lacks. Else no batch would execute."""
-    for open_batch in callers.open.values():
-        callers.size -= len(open_batch.forward.batch.requests)
-        give_up(replica, open_batch)
-    callers.open.clear()
+    """Number the batches from 1 again. Once one of them is executed, no batch of an earlier incarnation can be."""
+    for open_batch in list(callers.open.values()):
+        abandon(replica, open_batch)
+    last = max(replica.incarnation, replica.executed_batches.incarnation_of(replica.id))
     step = 1 + replica.incarnation % (1 << INCARNATION_STEP_BITS)  # These bits are random.
-    replica.incarnation, callers.numbers = replica.executed_batches.incarnation_of(replica.id) + step, 0
+    replica.incarnation = last + step
+    callers.numbers = replica.delays.shared = 0
+    callers.has_gap = False
     replica.save_state()
 
 
@@ -178,9 +184,11 @@ def expire(replica: Replica, callers: OwnRequests) -> None:
         callers.incoming or callers.reading
     ) and replica.now >= callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout:
         refuse(replica, Why.NO_LEADER)
-    for open_batch in callers.open.values():
-        if (open_batch.tokens or open_batch.reads) and replica.now >= open_batch.expires:
-            give_up(replica, open_batch)
+    for open_batch in [batch for batch in callers.open.values() if replica.now >= batch.expires]:
+        if open_batch.tokens:
+            abandon(replica, open_batch)
+        else:
+            give_up(replica, open_batch)  # An empty batch does no harm, and shows when the replica is served again.
 
 
 def refuse(replica: Replica, why: Why) -> None:
@@ -195,12 +203,26 @@ def refuse(replica: Replica, why: Why) -> None:
 
 
 def give_up(replica: Replica, open_batch: OpenBatch) -> None:
-    """Answer a batch's callers with an unknown outcome. The batch stays open, so that no number is missing."""
+    """Answer a batch's callers: writes have an unknown outcome, and reads are rejected."""
     if open_batch.tokens:
         replica.effects.append(Lost(open_batch.tokens))
     if open_batch.reads:
         replica.effects.append(Rejected(open_batch.reads, Why.NO_LEADER, replica.leader))
     open_batch.tokens = open_batch.reads = ()
+
+
+def abandon(replica: Replica, open_batch: OpenBatch) -> None:
+    """Give up a batch, and never send it again: its callers may write newer values, which it would replace.
+
+    Its number may now be missing for ever, and an empty batch under that number would be a contradictory signature.
+    So the next batch needs a new incarnation. That begins when the callers of all other open batches have a reply.
+    """
+    callers, batch = replica.own_requests, open_batch.forward.batch
+    give_up(replica, open_batch)
+    del callers.open[batch.number]
+    callers.size -= len(batch.requests)
+    callers.has_gap = True
+    replica.expected_requests.forwards.pop((batch.origin, batch.life, batch.number), None)
 
 
 def stop(replica: Replica, why: Why) -> None:
@@ -251,7 +273,7 @@ def deadlines(replica: Replica) -> list[Instant]:
             due.append(callers.pace.due(replica.now, replica.settings.linger, replica.disk_time))
     for open_batch in callers.open.values():
         due.append(open_batch.again_at)
-        if open_batch.tokens or open_batch.reads:
+        if open_batch.has_callers:
             due.append(open_batch.expires)
     return due
 

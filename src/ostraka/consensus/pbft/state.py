@@ -35,9 +35,9 @@ REMEMBERED_HEARTBEATS: Final = 10
 
 
 class Account(msgspec.Struct, array_like=True):
-    """The executed batches of one node since its last start: all numbers up to `floor`, and the numbers in `above`."""
+    """The executed batches of one node in its last incarnation: all numbers up to `floor`, and the numbers in `above`."""
 
-    life: int  # Rises with each start of the node.
+    life: int  # The incarnation.
     floor: int = 0
     above: list[int] = []  # Ascending.
 
@@ -96,6 +96,10 @@ class OpenBatch:
     expires: Instant
     again_at: Instant  # Time at which the batch is sent to all members.
 
+    @property
+    def has_callers(self) -> bool:
+        return bool(self.tokens or self.reads)
+
 
 @dataclass(slots=True)
 class OwnRequests:
@@ -108,6 +112,7 @@ class OwnRequests:
     size: int = 0  # Bytes of new requests and open batches.
     open: dict[int, OpenBatch] = field(default_factory=dict)  # Open batches, by number.
     numbers: int = 0  # The number of the last batch.
+    has_gap: bool = False  # True if a batch of this incarnation was abandoned.
     pace: Pace = field(default_factory=Pace)
     window: Window = field(default_factory=Window)  # It limits the bytes of the open batches.
 
@@ -117,6 +122,8 @@ class OwnRequests:
 
     def has_capacity(self) -> bool:
         """True if another batch may be opened."""
+        if self.has_gap:
+            return False
         return not self.open or (
             self.numbers + 1 - next(iter(self.open)) < WINDOW and self.open_bytes < self.window.size
         )

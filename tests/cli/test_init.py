@@ -147,8 +147,9 @@ def test_the_folders_merge_their_revocations_and_refuse_a_damaged_file(encoding,
     Path("cluster/admin/revoked-keys").write_text("ann@1=1000000001\nbob@1=1000000003")
     assert main(["init", "--renew"]) == 0
     assert [*contents("*/revoked-keys").values()] == [b"ann@1=1000000002\nbob@1=1000000003\n"] * 4
-    Path("cluster/n1/revoked-keys").write_text("ann@1=10")
-    assert main(["init", "--renew"]) == 2 and "n1/revoked-keys is damaged" in capsys.readouterr().err
+    for torn in ("ann@1=10", ""):
+        Path("cluster/n1/revoked-keys").write_text(torn)
+        assert main(["init", "--renew"]) == 2 and "n1/revoked-keys is damaged" in capsys.readouterr().err
 
 
 def test_a_moved_node_has_its_new_address_everywhere():

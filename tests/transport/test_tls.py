@@ -254,6 +254,8 @@ def test_unusable_files_are_errors_with_the_next_step(authority: Authority, tmp_
         (TlsConfig(client_key_file=FILE), HTTP, "--client-key-file is given without --client-cert-file"),
         (server((FILE, FILE)), HTTP, "--cert-file is given, but no URL of --listen-client-urls uses TLS"),
         (TlsConfig(client_cert_auth=True), HTTP, "--client-cert-auth is given, but no URL"),
+        (server((FILE, FILE), client_cert_auth=True), HTTPS, "--client-cert-auth is given without --trusted-ca-file"),
+        (server((FILE, FILE), is_peer=True, client_cert_auth=True), HTTPS, "without --peer-trusted-ca-file"),
         (server((FILE, FILE), crl_file=FILE), HTTPS, "--client-crl-file works only if"),
         (server((FILE, FILE), allowed_hostnames=("a",)), HTTPS, "--client-cert-allowed-hostname works only"),
         (server((FILE, FILE), is_peer=True, allowed_cns=("a",)), HTTPS, "--peer-cert-allowed-cn works only"),

@@ -3,7 +3,8 @@
 Follows:  etcd's flags and rules, with OpenSSL in place of Go's TLS.
 Departs:  a member's certificate must be valid for the host in the member's own peer URL. etcd compares it with the
           source address of the connection, and needs DNS for that. The CA's certificates are also reloaded when their
-          file changes. A certificate may have any position in its file.
+          file changes. A certificate may have any position in its file. Callers are never checked against the CAs of
+          the system. A revocation also ends open connections.
 Evidence: tests/transport/test_tls.py, tests/process/security/test_tls.py
 """
 
@@ -22,6 +23,7 @@ import msgspec
 from ostraka.errors import ConfigurationError
 from ostraka.model.certificates import ClientCertificate
 from ostraka.transport.reloading import Reloading
+from ostraka.transport.revocations import Revocations
 
 if TYPE_CHECKING:  # Not imported at run time, so that `ostraka serve --help` starts fast.
     import asyncio
@@ -109,6 +111,11 @@ def check(config: TlsConfig, urls: Sequence[str]) -> None:
             "--peer-client-cert-auth and --peer-trusted-ca-file, or give --peer-cert-file and --peer-key-file"
         )
     _check_urls(config, urls)
+    if config.client_cert_auth and config.trusted_ca_file is None:
+        raise ConfigurationError(
+            f"{flag('client-cert-auth')} is given without {flag('trusted-ca-file')}: give the file of the CA that "
+            "issues the callers' certificates"
+        )
     _check_versions(config)
 
 
@@ -208,6 +215,7 @@ class Credentials:
         # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.
         lists = [config.crl_file] if config.crl_file else []
         self._revoked: Final = Reloading("revocation lists", lists, self._read_revoked)
+        self._revocations: Final = Revocations(config.flag("crl-file"), self._revoked.current)
         self._default_client: ssl.SSLContext | None = None  # Made only on demand, since the system's CAs load slowly.
         self._server: _ServerContext | None = None
         self._unverifying: ssl.SSLContext | None = None
@@ -257,17 +265,16 @@ class Credentials:
     def rejection_reason(self, transport: asyncio.BaseTransport) -> str:
         """The reason to refuse the other side's certificate although a trusted CA has signed it; "" if it is accepted.
 
-        The rules apply to callers, and to members that this one calls.
+        The rules apply to callers, and to members that this one calls. If an accepted certificate is revoked later, its
+        connection is aborted.
         """
         config, connection = self.config, transport.get_extra_info("ssl_object")
         if connection is None:
             return ""
         if connection.session_reused and config.requires_client_certs:  # Rare: see `_ServerContext`.
             return "the TLS session was resumed, so its certificates can't be checked: connect again"
-        if revoked := self._revoked.current():
-            for issuer, serial in _verified_chain(connection):
-                if (issuer, serial) in revoked:
-                    return f"the certificate with the serial number {serial:x} was revoked ({config.flag('crl-file')})"
+        if config.crl_file and (reason := self._revocations.admit(transport, _verified_chain(connection))):
+            return reason
         return self._find_wrong_name(transport.get_extra_info("peercert"))
 
     def _find_wrong_name(self, certificate: Certificate | None) -> str:

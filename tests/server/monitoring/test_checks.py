@@ -109,7 +109,7 @@ def test_a_renewal_that_cannot_be_used_is_reported_until_it_is_corrected(tmp_pat
     authority, other = Authority(tmp_path), Authority(tmp_path, "other")
     cert, key = authority.issue("n", ["n", "10.0.0.1"])
     crl, revoked = authority.revoke(), tmp_path / "revoked-keys"
-    revoked.touch()
+    revoked.write_text("ann@1=1000000001\n")
     files = {"cert_file": cert, "key_file": key, "trusted_ca_file": authority.ca_file, "crl_file": crl}
     credentials = Credentials(TlsConfig(is_peer=is_peer, max_version=version, **files))
     node = Checked(ports=[Renewals(credentials, ["https://never-valid:1", "https://n:1", "https://10.0.0.1:1"])])

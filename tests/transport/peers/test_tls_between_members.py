@@ -204,6 +204,26 @@ def test_a_member_that_is_not_allowed_is_refused(
     run(scene)
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("strict", [1, 2], ids=["it is called", "it calls"])
+def test_a_member_that_is_revoked_loses_its_links(
+    run: Callable[[Scene], None], authority: Authority, monkeypatch: pytest.MonkeyPatch, strict: int
+) -> None:
+    monkeypatch.setattr("ostraka.transport.revocations.CHECK_INTERVAL", 0.01)
+
+    async def scene() -> None:
+        kept, revoked = authority.issue("kept", ["localhost"]), authority.issue("revoked", ["localhost"])
+        configs = {3 - strict: config(authority, revoked), strict: config(authority, kept, crl_file=authority.revoke())}
+        async with members(dict(sorted(configs.items()))) as (_, first, _, second):
+            await first.until(lambda: first.up == {2})
+            await second.until(lambda: second.up == {1})
+            authority.revoke(revoked[0])
+            await first.until(lambda: not first.up)
+            await second.until(lambda: not second.up)
+
+    run(scene)
+
+
 def test_a_member_without_tls_is_not_called_by_one_that_requires_certificates(
     run: Callable[[Scene], None],
     authority: Authority,

@@ -16,8 +16,10 @@ REVOKED_FILE: Final = "revoked-keys"
 def read_revoked(folder: Path) -> dict[str, int]:
     """The minimums that a folder records. Raises ConfigurationError, OSError."""
     path = folder / REVOKED_FILE
-    records = read_text(path).split() if path.exists() else []
-    if not all(map(RECORD.fullmatch, records)):
+    if not path.exists():
+        return {}
+    records = read_text(path).split()
+    if not records or not all(map(RECORD.fullmatch, records)):  # No writer leaves it empty, but a broken copy does.
         raise ConfigurationError(f"{path} is damaged: replace it by that of the folder admin, or of another node")
     return merged({}, records)
 

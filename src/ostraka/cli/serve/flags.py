@@ -240,8 +240,8 @@ _CLIENT_TLS = (
         "trusted-ca-file",
         T,
         "",
-        "CAs of client certificates, in PEM format. With this file, clients must present a certificate. Default with\n"
-        "      --client-cert-auth: the CAs of the system.",
+        "CAs of client certificates, in PEM format. With this file, clients must present a certificate.\n"
+        "      --client-cert-auth needs it.",
     ),
     Flag("client-crl-file", T, "", "Revocation list: clients with these certificates are refused. DER or PEM format."),
     Flag("client-cert-allowed-hostname", T, "", "Accept only client certificates for one of these hosts."),
@@ -352,7 +352,8 @@ _MEMBERSHIP = (
         B,
         "false",
         "Add a member that starts without data and has the cluster's token, in place of any member at its address.\n"
-        "      Give it to all members. --initial-cluster-state new then means auto.",
+        "      With users, it also needs a certificate of --peer-trusted-ca-file. Give this flag to all members.\n"
+        "      --initial-cluster-state new then means auto.",
     ),
     Flag(
         "rejoin-id",

@@ -145,7 +145,7 @@ def _answer_newcomer(link: PeerConnection, hello: Hello) -> bool:
     if reason:
         return refuse(link, reason)
     if isinstance(hello, wire.NewcomerHello) and (link.network.has_data() or link.network.notice):
-        link.network.on_newcomer(hello)
+        link.network.on_newcomer(hello, link.has_certificate)
     if link.network.has_data():
         link.network.tell_roster(partial(_send_roster, link))
     else:

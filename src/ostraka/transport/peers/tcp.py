@@ -81,7 +81,8 @@ class TcpNetwork:
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
         self.pipes: Final[dict[NodeId, Pipe]] = {}  # For tunnels to the first process of this server, by its id.
-        self.on_newcomer: Callable[[wire.NewcomerHello], None] = lambda hello: None
+        # The second argument is True if the newcomer has shown a certificate of a trusted CA.
+        self.on_newcomer: Callable[[wire.NewcomerHello, bool], None] = lambda hello, has_certificate: None
         self.member_url = ""  # See `PeerHello.member_url`.
         self.on_peer_hello: Callable[[wire.PeerHello], None] = lambda hello: None  # Before it is accepted or refused.
         self.tell_roster: TellRoster = lambda tell: tell(None)

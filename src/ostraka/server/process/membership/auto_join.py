@@ -1,7 +1,10 @@
 """`--auto-join`: a member adds an empty node that asks for it, in place of the member whose disk that node has lost.
 
 These are the ordinary membership changes, with all their checks. The node repeats its request until it is listed, so
-nothing is remembered. Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
+nothing is remembered. A member gets all data, and the token is no password. So with users, a peer certificate must take
+the place of root's login.
+
+Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations
@@ -30,6 +33,10 @@ from ostraka.transport.tls import Credentials
 from ostraka.transport.urls import same_endpoints
 
 MAX_JOINING_NODES: Final = 8  # Nodes that are called back at the same time. The others ask again.
+NEEDS_CERTIFICATE: Final = (
+    "the cluster has users, and the node has shown no certificate of --peer-trusted-ca-file: as root, remove any "
+    "member at its address, and run `ostraka member add`"
+)
 
 log = logging.getLogger("ostraka.server")
 
@@ -63,8 +70,8 @@ class AutoJoin:
         self._checks: Final[dict[tuple[str, ...], asyncio.Task[None]]] = {}
         self._logged: Final[dict[tuple[str, ...], str]] = {}
 
-    def consider(self, hello: wire.NewcomerHello) -> None:
-        """Begin to add the sender, if it belongs to this cluster."""
+    def consider(self, hello: wire.NewcomerHello, has_certificate: bool) -> None:
+        """Begin to add the sender, if it belongs to this cluster. `has_certificate`: one of the members' CA."""
         try:
             urls = parse_urls("peer URLs", ",".join(hello.peer_urls))
         except ConfigurationError:  # It only asks for the list of members.
@@ -74,20 +81,31 @@ class AutoJoin:
         elif self._member.awaits_restore:  # A new member would serve the empty cluster.
             return
         elif urls not in self._checks and len(self._checks) < MAX_JOINING_NODES:
-            self._checks[urls] = asyncio.create_task(self._check(urls))
+            self._checks[urls] = asyncio.create_task(self._check(urls, has_certificate))
             self._checks[urls].add_done_callback(lambda _: self._checks.pop(urls))
 
-    async def _check(self, urls: tuple[str, ...]) -> None:
+    async def _check(self, urls: tuple[str, ...], has_certificate: bool) -> None:
         # The old member is chosen first. Otherwise a late answer could remove the one that has just replaced it.
         listed = [info for info in known_members(self._member) or () if same_endpoints(info.peer_urls, urls)]
         if listed and not listed[0].name:  # It is added, and has not started.
             return
         # A copy of the flags on another machine must not evict a member, so the reply must come from its address.
         if await self._lacks_data(urls[0]):
-            steps = self._remove(urls, listed[0].id) if listed else self._add(urls)
+            steps = self._admit(urls, listed[0].id if listed else None, has_certificate)
             spawn(self._member.host, steps, key=(self, urls))
         else:
             self._refuse(urls, "no node without data answers there")
+
+    def _admit(self, urls: tuple[str, ...], old: NodeId | None, has_certificate: bool) -> Waits[None]:
+        """Take the next step for an empty node. `old`: the member that is listed at its address."""
+        member = self._member
+        yield Wait(member.group.read_index)  # A lagging member may not know of the users.
+        if (member.access.enabled or member.access.is_required) and not has_certificate:
+            self._refuse(urls, NEEDS_CERTIFICATE)
+        elif old is None:
+            yield from self._add(urls)
+        else:
+            yield from self._remove(urls, old)
 
     def _add(self, urls: tuple[str, ...]) -> Waits[None]:
         member = self._member

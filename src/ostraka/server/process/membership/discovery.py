@@ -132,7 +132,7 @@ class EmptyMember:
         if (config.auto_join and is_meant) or hello.cluster == config.cluster_id:
             self._add_caller(url)
 
-    def _note_newcomer(self, hello: wire.NewcomerHello) -> None:
+    def _note_newcomer(self, hello: wire.NewcomerHello, has_certificate: bool) -> None:
         if self._config.auto_join and hello.token == self._config.token:
             for url in filter(is_valid, hello.peer_urls[:1]):
                 self._add_caller(url)

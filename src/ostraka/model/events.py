@@ -48,9 +48,10 @@ class Propose(Event, frozen=True, gc=False):
 
 
 class Withdraw(Event, frozen=True, gc=False):
-    """Reject these requests, since their callers have left. Tokens of requests that may have been sent are ignored.
+    """Drop these requests, since their callers have left. Only those that were never sent may be `Rejected`.
 
-    Only an engine with the method `held_tokens` gets this event. That method lists the requests which it has not sent.
+    Only an engine with the method `held_tokens` gets this event. That method lists the requests which it has not sent,
+    or would send again.
     """
 
     tokens: frozenset[Token]

@@ -10,7 +10,7 @@ from ostraka.consensus.pbft.roles import Primary
 from ostraka.consensus.pbft.state import WINDOW, ExecutedBatches
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Lost, Named, ReadAt, Rejected, Save, Why
-from ostraka.model.events import Propose, Read, Receive, SaveFailed
+from ostraka.model.events import Propose, Read, Receive, SaveFailed, Withdraw
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, request_count
 
@@ -162,6 +162,21 @@ def test_an_abandoned_batch_is_not_repeated_and_the_next_one_outdates_it() -> No
     assert lone.replica.executed_batches.is_due(old)
     assert own(lone, 2, 1).named == (Named(2, 0, (3,)),)
     assert not lone.replica.executed_batches.is_due(old) and lone.replica.own_requests.size == 0
+
+
+def test_a_batch_is_repeated_while_one_of_its_callers_waits() -> None:
+    lone = Lone()
+    lone.propose(1, 2)
+    assert not list(lone.replica.held_tokens()), "the driver need not watch the callers of a prompt batch"
+    hear_all(lone, 500)
+    assert list(lone.replica.held_tokens()) == [1, 2]
+    lone.do(Withdraw(frozenset({1})))
+    hear_all(lone, 1000)
+    assert lone.sends(Forward)
+    lone.do(Withdraw(frozenset({1, 2})))
+    assert lone.all(Lost) == [Lost((1, 2))] and not lone.all(Rejected)
+    hear_all(lone, 1000)
+    assert not lone.sends(Forward)
 
 
 def test_callers_are_matched_with_their_batches_and_reads_get_an_index() -> None:

@@ -7,7 +7,6 @@ Evidence: tests/consensus/test_engine_contract.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from operator import itemgetter
 from typing import Any, Final
 
 from ostraka.consensus.pbft import (
@@ -85,7 +84,7 @@ class PbftEngine(Replica):
 
     def held_tokens(self) -> Iterable[Token]:
         """See `events.Withdraw`."""
-        return map(itemgetter(0), self.own_requests.incoming)
+        return requests.held_tokens(self)
 
     def has_caught_up(self, node: NodeId) -> bool:
         """True if this peer is running, and reports enough progress to become a voter."""

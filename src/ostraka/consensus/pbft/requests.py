@@ -12,7 +12,9 @@ Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/test_engine_con
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from operator import itemgetter
 from typing import Final
 
 from ostraka.consensus.batching import RESEND_BYTES
@@ -53,9 +55,19 @@ def on_propose(replica: Replica, requests: tuple[tuple[Token, Request], ...]) ->
     callers.incoming.extend(requests)
 
 
-def on_withdraw(replica: Replica, event: Withdraw) -> None:
-    """Reject those of these requests that are in no batch yet."""
+def held_tokens(replica: Replica) -> Iterator[Token]:
+    """The requests that are in no batch yet, and those that are being repeated."""
     callers = replica.own_requests
+    repeated = [batch.tokens for batch in callers.open.values() if batch.is_repeated]
+    return chain(map(itemgetter(0), callers.incoming), *repeated)
+
+
+def on_withdraw(replica: Replica, event: Withdraw) -> None:
+    """Reject those of these requests that are in no batch yet. Stop repeating batches whose callers have all left."""
+    callers = replica.own_requests
+    for open_batch in list(callers.open.values()):
+        if open_batch.tokens and not open_batch.reads and event.tokens.issuperset(open_batch.tokens):
+            abandon(replica, open_batch)
     sizes = {token: len(request.payload) for token, request in callers.incoming if token in event.tokens}
     if sizes:
         callers.incoming = [(token, request) for token, request in callers.incoming if token not in sizes]
@@ -115,6 +127,7 @@ def submit(replica: Replica) -> None:
         if replica.now >= open_batch.again_at:
             # The interval grows with the view timeout.
             open_batch.again_at = replica.now + replica.view_timeout * intervals(open_batch.forward.batch)
+            open_batch.is_repeated = True
             send_to_all(replica, open_batch.forward)
     if replica.expected_requests.forwards and not replica.hears_quorum():
         # This replica may be cut off, and would pass the batches on when it returns. Their origins repeat those that

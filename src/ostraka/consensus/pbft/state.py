@@ -35,7 +35,7 @@ REMEMBERED_HEARTBEATS: Final = 10
 
 
 class Account(msgspec.Struct, array_like=True):
-    """The executed batches of one node in its last incarnation: all numbers up to `floor`, and the numbers in `above`."""
+    """The executed batches of a node's last incarnation: all numbers up to `floor`, and the numbers in `above`."""
 
     life: int  # The incarnation.
     floor: int = 0
@@ -95,6 +95,7 @@ class OpenBatch:
     sealed_at: Instant
     expires: Instant
     again_at: Instant  # Time at which the batch is sent to all members.
+    is_repeated: bool = False
 
     @property
     def has_callers(self) -> bool:

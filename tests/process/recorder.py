@@ -14,7 +14,7 @@ from typing import Any
 
 from ostraka.api import etcd
 from ostraka.client import Client, Status
-from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.errors import NotExecuted, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import Cluster, MemberProcess
 
 REQUEST_TIMEOUT = 1.0  # Seconds for a request of a `Recorder`, which may fail.
@@ -59,16 +59,26 @@ def until(condition: Callable[[], bool], what: str, cluster: Cluster | None = No
         time.sleep(0.05)
 
 
+def _call(endpoints: Sequence[str], timeout: float, call: Callable[[Client], Any]) -> Any:
+    """Make a call with a new client. A stall of the machine can outlast its attempt to connect, so that is repeated."""
+    deadline = time.monotonic() + timeout
+    with Client(endpoints, timeout=timeout) as client:
+        while True:
+            try:
+                return call(client)
+            except Unavailable as error:
+                if ": timed out" not in str(error) or time.monotonic() >= deadline:
+                    raise
+
+
 def put(endpoints: Sequence[str], key: bytes, value: bytes, timeout: float = CALL_TIMEOUT) -> int:
     """Put a value, and return its revision."""
-    with Client(endpoints, timeout=timeout) as client:
-        return client.put(key, value).revision
+    return _call(endpoints, timeout, lambda client: client.put(key, value).revision)
 
 
 def fetch(endpoints: Sequence[str], timeout: float = CALL_TIMEOUT, **request: Any) -> Any:
     """The reply to a RangeRequest with these fields."""
-    with Client(endpoints, timeout=timeout) as client:
-        return client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(**request))
+    return _call(endpoints, timeout, lambda client: client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(**request)))
 
 
 def status(node: MemberProcess, timeout: float = 1.0) -> Status | None:

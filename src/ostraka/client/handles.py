@@ -17,12 +17,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import sys
 import threading
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -75,6 +76,7 @@ class Acquisition:
     task: asyncio.Task[Any] | None = None  # The task that is acquiring or releasing the handle.
     is_abandoned: bool = False
     guard: object = None  # The result of `guard_block`, until the release begins.
+    handled: BaseException | None = field(default_factory=sys.exception)  # The thread was in this one's handler.
 
     async def run(self, call: Callable[[], Awaitable[Result]]) -> Result:
         """Await a call whose end a cleanup must wait for."""

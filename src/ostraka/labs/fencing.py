@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 from unittest.mock import patch
 
 from ostraka.client import AsyncClient, lease, locks
+from ostraka.errors import Interrupted
 from ostraka.labs.lesson import Exercise, SimulatedCluster, Step
 from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.model.ids import SECOND, Rng
@@ -39,7 +40,7 @@ class Workers(Programs):
         while not self.may_begin or len(self.tokens) < number - 1:  # Worker 1 is the first, as in the lesson.
             await asyncio.sleep(0.01)
         lock = client.lock("report", ttl=TTL)
-        await lock.acquire()  # A `with` block would log the loss of the lock, between the steps.
+        await lock.acquire()
         self.tokens[number] = lock.token
         self._messages.append(("lock", f"worker {number}", Label("Granted", f"token {lock.token}")))
         await asyncio.sleep(0.05)  # The worker computes its report.
@@ -50,7 +51,8 @@ class Workers(Programs):
         )
         if accepted:
             self.writes.append(number)
-        await lock.release()
+        with suppress(Interrupted):  # The paused worker learns of the loss only now, after its write.
+            await lock.release()
         await asyncio.sleep(3600)
 
     def stand_still(self, worker: int) -> None:

@@ -15,7 +15,7 @@ from typing import Final, Self
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
-from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, timeout_error, wait_for_any, wait_for_event
+from ostraka.client.locks import AsyncQueuedKey, is_contender, time_limit, timeout_error, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
 from ostraka.recipes.base import WAIT_TIMEOUT, time_for_requests
@@ -145,7 +145,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
                 raise NotOwner(f"the place at {self.name!r} was lost: {self.lost.reason}")
             listing = await self._read(Get(prefix=self.name + b"/"))
             opened = next((pair.create_revision for pair in listing.kvs if pair.key == self._ready), 0)
-            waiting = sorted(pair.create_revision for pair in listing.kvs if is_key_of(self.prefix, pair.key))
+            waiting = sorted(pair.create_revision for pair in listing.kvs if is_contender(self.prefix, pair))
             if self.token not in waiting:
                 raise NotOwner(f"the key of this client at {self.name!r} was deleted by another client")
             if opened > self.token or (not opened and len(waiting) >= self._clients):
@@ -192,7 +192,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
         order, by = Order.ASCEND, SortBy.CREATE_REVISION
         listing = await self._read(Get(prefix=self.prefix, order=order, sort_by=by, max_create_revision=self._opened))
         self._read_at = listing.revision
-        return [pair.key for pair in listing.kvs if is_key_of(self.prefix, pair.key)]
+        return [pair.key for pair in listing.kvs if is_contender(self.prefix, pair)]
 
     async def _end_round(self, opened: int, *operations: Delete) -> None:
         """Let the next round begin."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import inspect
 import threading
 import time
@@ -23,7 +24,7 @@ from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper, acquiring, releasing
 from ostraka.client.threads import blocking as as_blocking
-from ostraka.errors import NotExecuted
+from ostraka.errors import Interrupted, NotExecuted
 from ostraka.recipes import barriers, configuration, counter, locks, mirror, periodic, queue, registry
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log
 from ostraka.recipes.clients import blocking_in_transaction, inner_client
@@ -108,12 +109,15 @@ class Election(blocking.Election):
                 with blocking.Leadership(self._election._candidate(value), self._thread) as leadership:
                     try:
                         function(leadership)
-                        if not leadership.lost.is_set():
-                            return
                     except stop_on:
                         raise
                     except Exception:  # noqa: BLE001 - the function is the user's.
                         log.exception("the leader of %r has failed, and campaigns again", self.name)
+                    else:
+                        if not leadership.lost.is_set():
+                            with contextlib.suppress(Interrupted):  # Only the release has found the loss.
+                                leadership.resign()
+                                return
                 time.sleep(RESTART_PAUSE)
         except (NotExecuted, concurrent.futures.CancelledError):
             if not endpoints.closed:

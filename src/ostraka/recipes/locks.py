@@ -16,11 +16,22 @@ from collections.abc import Awaitable, Callable
 from operator import attrgetter
 from typing import Final, Self
 
-from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
+from ostraka.client import (
+    AsyncClient,
+    AsyncLeadership,
+    CreateRevision,
+    Delete,
+    Get,
+    KeyValue,
+    Put,
+    RangeResult,
+    Txn,
+    locks,
+)
 from ostraka.client.durations import Seconds, WholeSeconds
-from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
+from ostraka.client.locks import is_contender, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
-from ostraka.errors import NotExecuted, NotOwner
+from ostraka.errors import Interrupted, NotExecuted, NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, await_user, log, through_outages
 from ostraka.recipes.clients import async_client
 from ostraka.transport import clocks
@@ -83,8 +94,8 @@ class _PartOfLock(AsyncLock):
         self._whole: Final = name + b"/"
         self._blocking_prefix: Final = name + blockers
 
-    def _blocks(self, key: bytes) -> bool:
-        return is_key_of(self._whole, key, _READER_OR_WRITER)
+    def _blocks(self, pair: KeyValue) -> bool:
+        return is_contender(self._whole, pair, _READER_OR_WRITER)
 
     @property
     def _blockers(self) -> bytes:
@@ -146,7 +157,7 @@ class AsyncSemaphore(AsyncLock):
     async def _spare_slot(self) -> bytes | None:
         """A free slot that the clients before this one in the queue don't need."""
         pairs = (await self._read_once(Get(prefix=self.name + b"/", keys_only=True))).kvs
-        queue = [pair.key for pair in sorted(pairs, key=attrgetter("create_revision")) if self._blocks(pair.key)]
+        queue = [pair.key for pair in sorted(pairs, key=attrgetter("create_revision")) if self._blocks(pair)]
         ahead = queue.index(self.key) if self.key in queue else len(queue)
         taken = {pair.key for pair in pairs}
         return next(iter([slot for slot in self._slots if slot not in taken][ahead:]), None)
@@ -214,12 +225,15 @@ class AsyncElection(locks.AsyncElection):
                 async with self._candidate(value) as leadership:
                     try:
                         await wait_for_any(work(leadership), leadership.lost.wait())
-                        if not leadership.lost.is_set():
-                            return
                     except stop_on:
                         raise
                     except Exception:  # noqa: BLE001 - the function is the user's.
                         log.exception("the leader of %r has failed, and campaigns again", self.name)
+                    else:
+                        if not leadership.lost.is_set():
+                            with contextlib.suppress(Interrupted):  # Only the release has found the loss.
+                                await leadership.resign()
+                                return
                 await clocks.sleep(RESTART_PAUSE)
 
     def _candidate(self, value: Key) -> AsyncLeadership:
@@ -237,3 +251,6 @@ class _PersistentCandidate(AsyncLeadership):
         if await through_outages(self._calls, super().__aenter__) is None:
             raise _ClientClosed("this client is closed")
         return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._release()  # After a loss, `lead` campaigns again.

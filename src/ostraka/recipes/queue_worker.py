@@ -92,8 +92,8 @@ class TakenItem:
 class _WaitingLock(AsyncLock):
     """Lets only one idle worker watch the queue."""
 
-    def _warn_if_lost(self, kind: str) -> None:
-        """It protects no data, so its loss does no harm."""
+    async def __aexit__(self, *exception: object) -> None:
+        await self._release()  # It protects no data, so its loss does no harm.
 
 
 class QueueWorker(AsyncQueuedKey):

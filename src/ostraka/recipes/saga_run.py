@@ -128,7 +128,7 @@ class Run:
         with contextlib.suppress(OstrakaError, TimeoutError):
             async with asyncio.timeout(REVOKE_TIMEOUT):
                 await self.stored.return_attempt()
-        await self.stored.lock.release()
+        await self.stored.lock._release()  # A loss is no error here, since each write has compared the token.
 
     # The order of the steps.
 

@@ -146,6 +146,7 @@ async def test_a_timeout_or_cancellation_removes_the_key_from_the_queue(endpoint
         await client.delete(held.key)
         with pytest.raises(Lost, match="deleted by another client"):
             await waiting
+        assert await held.lost.wait(30)
 
 
 async def test_a_release_that_is_cancelled_still_happens(endpoint: str) -> None:

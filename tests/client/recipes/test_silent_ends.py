@@ -1,34 +1,12 @@
-"""A loss within a `with` block is logged. The end of a program is not, even if daemon threads still wait."""
+"""The loss of a lease within its block is logged. The end of a program is not, even if daemon threads still wait."""
 
 import subprocess
 import sys
 
 import pytest
 
-from ostraka.client import AsyncClient, Client
-from ostraka.recipes import Election, Lock, ReadWriteLock, Semaphore
+from ostraka.client import AsyncClient
 from tests.client.workers import member as member
-
-HANDLES = {
-    "lock": lambda client: client.lock("reports"),
-    "recipe": lambda client: Lock(client, "reports"),
-    "reader": lambda client: ReadWriteLock(client, "reports").read(),
-    "slot": lambda client: Semaphore(client, "reports", 2),
-    "leadership": lambda client: Election(client, "reports").campaign(),
-}
-
-
-@pytest.mark.parametrize("kind", HANDLES)
-def test_a_loss_within_the_block_is_logged_once(member, caplog, kind):
-    with Client(member) as client:
-        with HANDLES[kind](client):
-            pass
-        assert not caplog.messages
-        with HANDLES[kind](client) as held:
-            client.delete(held.key)
-            assert held.lost.wait(60)
-    [warning] = caplog.messages
-    assert "reports" in warning and "its key was deleted by another client" in warning
 
 
 async def test_a_lost_lease_is_logged_but_not_a_release_by_the_owner(member, caplog):
@@ -37,9 +15,9 @@ async def test_a_lost_lease_is_logged_but_not_a_release_by_the_owner(member, cap
             await lock.release()
             await lease.revoke()
         assert not caplog.messages
-        async with client.lease(10) as lease, client.lock("reports", lease=lease):
+        async with client.lease(10) as lease:
             lease.lost.expires = 0.0  # As after a pause of the process.
-    assert ["not renewed in time" in warning for warning in caplog.messages] == [True, True]
+    assert ["not renewed in time" in warning for warning in caplog.messages] == [True]
 
 
 PROGRAM = """

@@ -21,7 +21,7 @@ from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_par
 from ostraka.client import Leadership, Lock
 from ostraka.client.lease import MAX_TTL
 from ostraka.client.results import KeyValue
-from ostraka.errors import OstrakaError
+from ostraka.errors import Lost, OstrakaError
 from ostraka.system.processes import STOP_SIGNALS, needs_posix
 from ostraka.text import printable
 
@@ -60,11 +60,9 @@ def lock(arguments: Sequence[str]) -> int:
             open_client(options) as client,
             client.lock(os.fsencode(options.name), ttl=options.ttl) as held,
         ):
-            code = hold_until_lost(held, options) if group is None else run_command(group, held)
-            held.release()  # The end of the block would report a loss again.
-            return code
+            return hold_until_lost(held, options) if group is None else run_command(group, held)
     except OstrakaError as error:
-        return print_error(error)
+        return _report(error)
 
 
 def elect(arguments: Sequence[str]) -> int:
@@ -91,11 +89,15 @@ def elect(arguments: Sequence[str]) -> int:
                 return DONE
             value = os.fsencode(options.value)
             with election.campaign(value) as leadership:
-                code = hold_until_lost(leadership, options, value)
-                leadership.resign()  # The end of the block would report a loss again.
-                return code
+                return hold_until_lost(leadership, options, value)
     except OstrakaError as error:
-        return print_error(error)
+        return _report(error)
+
+
+def _report(error: OstrakaError) -> int:
+    """Print an error, and return the exit code. That of a loss is the same if only the release has found it."""
+    code = print_error(error)
+    return NOT_DONE if isinstance(error, Lost) else code
 
 
 def hold_until_lost(claim: Lock | Leadership, options: argparse.Namespace, value: bytes | None = None) -> int:

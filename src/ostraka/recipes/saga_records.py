@@ -53,6 +53,7 @@ class Progress(msgspec.Struct):
     started_at: int = 0  # The time of the first record. 0: an older release has written this one.
     ended_at: int = 0
     trace: str = ""  # The context in which the run was started: see `tracing.saved_context`.
+    data_digest: str = ""  # That of the first data: see `saga_digest`. Empty: an older release has written the record.
 
     @property
     def is_finished(self) -> bool:

@@ -26,6 +26,7 @@ from ostraka.errors import (
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
+    Refused,
     SelfConflict,
     TooLarge,
 )
@@ -38,6 +39,7 @@ from ostraka.recipes.base import (
     time_after,
     traceback_text,
 )
+from ostraka.recipes.saga_digest import digest_of
 from ostraka.recipes.saga_records import DATA, DONE, RECORDS, RUNNING, UNDOING, UNDONE, Progress
 from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, takes_transaction
 from ostraka.recipes.saga_store import StoredRun
@@ -92,14 +94,23 @@ class Run:
 
     def first(self, data: Any) -> Progress:
         """The first record. Raises TypeError or ValueError if the data can't be saved."""
-        return self._with_steps(
-            replace(self.values.first(data), started_at=time_after(0), trace=tracing.saved_context())
-        )
+        first, trace = self.values.first(data), tracing.saved_context()
+        return self._with_steps(replace(first, started_at=time_after(0), trace=trace, data_digest=digest_of(data)))
+
+    def require_same(self, data: Any) -> None:
+        """Raise Refused if the loaded run has begun with other data. None stands for that data."""
+        if data is not None and self.progress.data_digest and self.progress.data_digest != digest_of(data):
+            raise Refused(
+                f"{self.stored.key} has begun with other data, so this call did nothing: "
+                "give new work a new id, or omit the data to continue that run"
+            )
 
     async def begin(self, data: Any) -> None:
         """Save the first record, unless another process is faster."""
         if await self.stored.save(self._prepared(self.first(data)), has_grown=True):
             self._note_saved()
+        else:
+            self.require_same(data)
 
     # The lock.
 

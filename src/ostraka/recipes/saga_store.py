@@ -23,8 +23,10 @@ from ostraka.client import (
     CreateRevision,
     Delete,
     Get,
+    KeyValue,
     ModRevision,
     Put,
+    RangeResult,
     Txn,
     TxnResult,
     Value,
@@ -88,13 +90,25 @@ class StoredRun:
         """Read the record. Returns False if there is none."""
         pair = await self.client.get(self.key)
         if pair is not None:
-            self.revision, self.progress = pair.mod_revision, decode(pair.value)
+            self._note(pair)
         return pair is not None
 
     async def create(self, progress: Progress) -> None:
-        """Write the first record without the lock, unless there is one."""
+        """Write the first record without the lock, unless there is one. Then that one is loaded."""
         txn = self.client.txn().when(ModRevision(self.key) == 0).then(Put(self.key, encode(self._changed(progress))))
-        await txn.otherwise(Get(self.key, self._padded_end, keys_only=True)).commit()
+        for response in (await txn.otherwise(Get(self.key, self._padded_end)).commit()).responses:
+            if isinstance(response, RangeResult):
+                self._note(response.kvs[0])
+
+    async def create_in(self, transaction: AsyncTransaction, progress: Progress) -> None:
+        """As `create`, in a transaction."""
+        if (pair := await transaction.get(self.key)) is None:
+            await self.put_in(transaction, progress)
+        else:
+            self._note(pair)
+
+    def _note(self, pair: KeyValue) -> None:
+        self.revision, self.progress = pair.mod_revision, decode(pair.value)
 
     async def edit(self, change: Callable[[Progress], Progress]) -> Progress:
         """Apply a function without the lock, until it changes nothing. Returns the record. Raises KeyNotFound."""

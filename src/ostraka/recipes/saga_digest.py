@@ -1,0 +1,57 @@
+"""The digest of a run's first data, which tells a repeated call from other work under the same id.
+
+Steps may change the data, or remove a secret from it, so the record can't be compared, and must keep no copy.
+A repetition may come from another process, and after a deploy. So the digest ignores:
+
+- the order of keys and of sets, and whether a record is a class or a dict;
+- a field that has its default, since the class may have gained it meanwhile;
+- a single value in a field with a `default_factory`, such as a time or a UUID, since each new object has another.
+
+Evidence: tests/client/recipes/test_saga_ids.py.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Set
+from hashlib import sha256
+from typing import Any, Final
+
+from ostraka.client import typed_json
+from ostraka.model.declarations import fields_of
+
+DIGEST_CHARACTERS: Final = 32
+
+
+def digest_of(data: Any) -> str:
+    """A text that is equal for the same data."""
+    return sha256(_canonical(data)).hexdigest()[:DIGEST_CHARACTERS]
+
+
+def _canonical(value: Any) -> bytes:
+    if fields_of(type(value)) is not None:
+        return _object((_canonical(name), text) for name, text in _given_fields(value))
+    if isinstance(value, Mapping):
+        return _object((_canonical(key), _canonical(item)) for key, item in value.items())
+    if isinstance(value, Set):
+        return b"[%b]" % b",".join(sorted(map(_canonical, value)))
+    if isinstance(value, list | tuple | deque):
+        return b"[%b]" % b",".join(map(_canonical, value))
+    try:
+        return typed_json.encode(int(value) if isinstance(value, float) and value.is_integer() else value)
+    except (TypeError, ValueError):  # Only its model can encode it. The default `repr` has an address.
+        return _canonical(value.__getstate__() if type(value).__repr__ is object.__repr__ else ascii(value))
+
+
+def _object(items: Iterable[tuple[bytes, bytes]]) -> bytes:
+    return b"{%b}" % b",".join(sorted(key + b":" + text for key, text in items))
+
+
+def _given_fields(record: Any) -> Iterator[tuple[str, bytes]]:
+    for name, field in (fields_of(type(record)) or {}).items():
+        text = _canonical(getattr(record, name, None))
+        is_filled_container = text.startswith((b"[", b"{")) and text not in (b"[]", b"{}")
+        if is_filled_container if field.has_factory else text != _canonical(field.default):
+            yield name, text
+    for name, value in (getattr(record, "__pydantic_extra__", None) or {}).items():
+        yield name, _canonical(value)

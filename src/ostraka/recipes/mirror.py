@@ -23,7 +23,7 @@ from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.durations import Seconds
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
-from ostraka.errors import Compacted, EventsLost, OstrakaError
+from ostraka.errors import Compacted, EventsLost, OstrakaError, Refused
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
 from ostraka.transport import clocks
@@ -63,8 +63,7 @@ class AsyncMirror:
         self._timeout: Final = timeout
         self._following: asyncio.Task[None] | None = None
         self._is_inherited = False  # True after a fork, until this process updates its copy.
-        self._is_unused = True
-        self._has_warned = False
+        self._is_unused = True  # True until the keys were read.
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -86,7 +85,6 @@ class AsyncMirror:
                 self._following = self._client._calls.in_background(self._follow())
 
     async def __aenter__(self) -> Self:
-        self._is_unused = False
         await self._start()
         return self
 
@@ -109,10 +107,9 @@ class AsyncMirror:
                 following.get_loop().call_soon_threadsafe(following.cancel)
 
     def _contents(self) -> dict[bytes, KeyValue]:
-        """The pairs for a reader. An early read is no error: a program may use defaults until it enters the copy."""
-        if self._is_unused and not self._has_warned:
-            self._has_warned = True
-            log.warning("this %s of %r is empty until you enter it with `async with`", type(self).__name__, self.prefix)
+        """The pairs for a reader. Raises Refused before the first read of the keys."""
+        if self._is_unused:
+            raise Refused(f"this {type(self).__name__} has not read {self.prefix!r} yet: enter it with `async with`")
         return self.pairs
 
     async def __aexit__(self, *exception: object) -> None:

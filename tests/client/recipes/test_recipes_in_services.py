@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from ostraka.client import AsyncClient, Client, Delete, Put
+from ostraka.errors import Refused, Unavailable
 from ostraka.recipes import (
     AsyncConfiguration,
     AsyncQueue,
@@ -20,6 +21,7 @@ from ostraka.recipes import (
     Queue,
     Registry,
 )
+from tests.client.recipes.hardships import Outage
 from tests.client.workers import member as member
 from tests.timeouts import NEVER_REACHED
 
@@ -61,12 +63,20 @@ def test_a_dropped_copy_ends_its_watch(member):
         assert lost.wait(60)
 
 
-async def test_a_copy_for_asyncio_that_was_never_entered_says_so(member, caplog):
+async def test_a_copy_for_asyncio_that_was_never_entered_raises(member):
     async with AsyncClient(member) as client:
         settings = AsyncConfiguration(client, "app/")
-        assert settings.get("a", "default") == "default"
-        assert list(settings) == AsyncRegistry(client, "mail").instances() == []
-        assert caplog.text.count("async with") == 2
+        await client.put("app/a", "set")
+        outage = Outage(client)
+        with pytest.raises(Unavailable):
+            await settings.__aenter__()
+        outage.end()
+        reads = (lambda: settings.get("a", "default"), lambda: "a" in settings, settings.snapshot, settings.__len__)
+        for read in (*reads, AsyncRegistry(client, "mail").instances):
+            with pytest.raises(Refused, match="async with"):
+                read()
+        async with settings:
+            assert settings.get("a", "default") == "set"
 
 
 def test_a_timeout_of_0_takes_what_is_ready(endpoint):

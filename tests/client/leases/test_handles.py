@@ -304,10 +304,10 @@ def test_an_acquisition_waits_for_an_interrupted_release(client, monkeypatch):
     lock.acquire()
     delete_key, has_begun = lock._wrapped._delete_key, threading.Event()
 
-    async def delete_late():
+    async def delete_late(reports_loss):
         has_begun.set()
         await asyncio.sleep(0.1)
-        await delete_key()
+        await delete_key(reports_loss)
 
     def interrupt_once_begun(coroutine):
         asyncio.run_coroutine_threadsafe(coroutine, client._thread.thread.loop)

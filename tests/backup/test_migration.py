@@ -291,7 +291,7 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
             assert main(["keyspace", "create", "orders", "--sharded", "--endpoints", ours.endpoints[0]]) == 0
             names.append("n1@orders")
         file = tmp_path / "saved.db"
-        save = ["snapshot", "save", "--endpoints", ours.endpoints[0]]
+        save = ["snapshot", "save", "--keyspace", "default", "--endpoints", ours.endpoints[0]]
         with Client(ours.endpoints, timeout=FOR_BULK_WORK) as client:
             revision = client.put("key", "1").revision
         assert main([*save, str(file)]) == 0

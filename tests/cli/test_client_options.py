@@ -75,7 +75,7 @@ def test_commands_with_a_short_result_print_json(as_json, tmp_path):
     as_json("del", "--prefix", "", "--yes")
     (tmp_path / "lines").write_text('{"key":"a","value":"1"}\n')
     assert as_json("import", tmp_path / "lines") == {"keys": 1, "skipped": 0}
-    as_json("snapshot", "save", tmp_path / "keys")
+    as_json("snapshot", "save", tmp_path / "keys", "--keyspace", "default")
     as_json("keyspace", "create", "copy", "--sharded")
     assert as_json("keyspace", "restore", "copy", tmp_path / "keys") == {"keys": 1}
     as_json("bucket", "create", "cart", "--type", "set")

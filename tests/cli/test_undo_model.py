@@ -78,7 +78,7 @@ def test_an_undo_does_what_the_model_does(node, keyspace, examples, tmp_path, mo
 
     with (
         Client(node, timeout=WHILE_STARTING) as admin,
-        Client(node, keyspace=keyspace, timeout=WHILE_STARTING) as client,
+        Client(node, keyspace=keyspace or "default", timeout=WHILE_STARTING) as client,
     ):
         if keyspace:
             admin.call(

@@ -114,7 +114,7 @@ def hashes(at):
 
 def snapshots(at):
     """[backup of one keyspace](../operate/backup.md)"""
-    at.run(f"snapshot save {at.file}")
+    at.run(f"snapshot save {at.file}" + " --keyspace=default" * (at.keyspace == "default"))
     at.works["Maintenance/Snapshot"] = at.works["snapshot save"]  # A second call would start another process.
 
 

@@ -279,7 +279,7 @@ class Trial:
         directory = self.cluster.directory
         for lease in self.do("Lease/LeaseLeases").leases:  # Otherwise keys could expire between the comparisons.
             self.do("Lease/LeaseRevoke", ID=lease.ID)
-        self._command("snapshot", "save", directory / "default.db")
+        self._command("snapshot", "save", directory / "default.db", "--keyspace", "default")
         self._command("snapshot", "save", directory / "shards.db", "--keyspace", KEYSPACE)
         self.do("Keyspaces/Create", name="restored", sharded=True)
         self._command("keyspace", "restore", "restored", directory / "shards.db")

@@ -18,8 +18,8 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import Endpoint
 from ostraka.client.connections.login import Tokens, explain
-from ostraka.client.connections.outcomes import error_of
-from ostraka.errors import NotExecuted, Refused
+from ostraka.client.connections.outcomes import error_of, is_retryable
+from ostraka.errors import NotExecuted, Refused, Unavailable
 from ostraka.files import WholeFile
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.paths import require_local
@@ -29,6 +29,7 @@ from ostraka.transport.http2.errors import Status
 SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 DIGEST_BYTES: Final = 32  # The size of the SHA-256 at the end of the file.
 NOT_CONFIRMED: Final = "it is unconfirmed, since one member alone has sent it: see `ostraka backup save --cluster-keys`"
+_LEFT_OUT_KINDS: Final = {LEFT_OUT: "sharded keyspaces", LEFT_OUT_BUCKETS: "buckets"}
 
 OnData = Callable[[int, int], None]
 """Gets the size of each received chunk, and the remaining size, in bytes."""
@@ -42,15 +43,24 @@ async def save_backup(
     """Save a backup from one of the endpoints, and return its size in bytes.
 
     The file is written under a temporary name, and renamed when it is complete and durable. An existing file is
-    replaced. Raises OstrakaError, OSError.
+    replaced. Raises OstrakaError, OSError; Refused if the file would lack data, and the client names no keyspace.
     """
     with WholeFile(Path(require_local(os.fspath(path)))) as new:
-        level = ((CONSISTENCY, Consistency.EVENTUAL.value),) if stale else ()
-        trailers = await download_backup(calls, new.file, on_data, level)
-        if missing := trailers.get(LEFT_OUT):
-            log.warning("%s lacks the sharded keyspaces %s: save everything with ostraka backup save", path, missing)
-        if missing := trailers.get(LEFT_OUT_BUCKETS):
-            log.warning("%s lacks the buckets %s: save everything with ostraka backup save", path, missing)
+        if calls.is_sharded:
+            await calls._check_keyspace(calls.loop.time() + calls.timeout)
+        level = Consistency.EVENTUAL if stale else Consistency.LINEARIZABLE
+        try:
+            trailers = await download_backup(calls, new.file, on_data, ((CONSISTENCY, level.value),))
+        except NotExecuted as error:
+            if stale or isinstance(error, Unavailable) or not is_retryable(error) or new.file.tell():
+                raise
+            raise type(error)(f"{error}. To save a state that may lack writes, give --stale or stale=True") from None
+        missing = [f"the {kind} {trailers[name]}" for name, kind in _LEFT_OUT_KINDS.items() if name in trailers]
+        if missing and not calls._keyspace:
+            raise Refused(
+                f"{path} was not saved, since it would lack {' and '.join(missing)}: save everything with "
+                '`ostraka backup save`, or name one keyspace, as in `--keyspace default` or Client(keyspace="default")'
+            )
         if UNCONFIRMED in trailers:
             log.warning("%s: %s", path, NOT_CONFIRMED)
         return await asyncio.to_thread(new.finish)
@@ -67,15 +77,21 @@ async def download_backup(
 async def _download_as_user(
     calls: Calls, file: IO[bytes], on_data: OnData, metadata: Metadata, timeout: float
 ) -> Mapping[str, str]:
-    tokens = Tokens(calls, SNAPSHOT)
+    tokens, others = Tokens(calls, SNAPSHOT), len(calls.endpoints.each) - 1
+    failed: Endpoint | None = None
     while True:
         deadline = calls.loop.time() + timeout
         sent = calls.sign_call(SNAPSHOT, b"", (*await tokens.next(deadline), *metadata))
+        endpoint = await calls.endpoints.next(calls.loop, deadline, failed)
         try:
-            return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), sent, on_data)
+            return await _download(calls, file, endpoint, sent, on_data)
         except Refused as error:
             if not tokens.renew(error):  # A token is refused before any data is sent.
                 raise explain(error, calls.login, SNAPSHOT, None) from None
+        except NotExecuted as error:  # This member may be cut off from the others.
+            if not others or not is_retryable(error) or file.tell():
+                raise
+            failed, others = endpoint, others - 1
 
 
 async def _download(

@@ -82,7 +82,7 @@ def save_backups(node: MemberProcess, directory: Path) -> None:
     """Save the default keyspace, the sharded keyspace and a bucket."""
     directory.mkdir(parents=True)
     for words in (
-        ["snapshot", "save", f"{directory}/default.db"],
+        ["snapshot", "save", f"{directory}/default.db", "--keyspace", "default"],
         ["snapshot", "save", f"{directory}/orders.db", "--keyspace", "orders"],
         ["bucket", "save", "cart", f"{directory}/cart.jsonl"],
     ):

@@ -48,7 +48,7 @@ REVIEW_INTERVAL: Final[Duration] = 600 * SECOND  # Time between two checks of th
 _FAILED: Final = Problem(
     "its regular backup fails",
     "read the reason in its log; until that is solved, run `ostraka backup save`; without a quorum, "
-    "`ostraka snapshot save` still saves the default keyspace",
+    "`ostraka snapshot save --stale --keyspace default` still saves that keyspace",
 )
 _SHARES_DISK: Final = Problem(
     "its regular backups are on the disk of its data, so they would be lost with it",
@@ -233,7 +233,8 @@ class BackupSchedule:
         except StorageError:
             raise
         except OstrakaError as error:
-            self._ended(f"{error}; the earlier backups stay, and `ostraka snapshot save` saves the data as it is", "")
+            by_hand = "`ostraka snapshot save --stale --keyspace default` saves the data as it is"
+            self._ended(f"{error}; the earlier backups stay, and {by_hand}", "")
             return
         is_settled = series is None or self.series.is_settled()
         now, midnights = self._wall_clock() / SECOND, self._midnights.count()

@@ -67,10 +67,11 @@ def save(arguments: Sequence[str]) -> int:
     parser = command_parser(
         "snapshot save",
         "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one. "
+        "Beside buckets or sharded keyspaces, it needs --keyspace, which may be `default`. "
         "With --cluster-keys and without --stale, f + 1 members must have signed its state.",
     )
     parser.add_argument("file", type=path_argument)
-    parser.add_argument("--stale", action="store_true", help="also if the member has not caught up since its start")
+    parser.add_argument("--stale", action="store_true", help="also if the member may lack acknowledged writes")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     with open_client(options) as client:

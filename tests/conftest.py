@@ -161,6 +161,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
                     terminalreporter.write_line(text)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """The shop creates a client at its import. That would start a temporary database, which each test must empty."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ostraka.connecting.endpoints_for_tests", lambda client: None)
+        return (yield)
+
+
 def pytest_collectstart() -> None:
     gc.disable()  # Nearly all that imports create stays.
 

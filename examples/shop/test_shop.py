@@ -16,7 +16,7 @@ from ostraka.recipes import Queue
 from shop.app import Mail, Order, Payment, Product, Purchase, checkout
 from shop.replica import FIRST_VERSION, Replica
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ostraka_environment")]  # Replicas get their own address.
 
 
 STOCK = {"tea": 100_000, "cups": 10}

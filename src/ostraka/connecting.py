@@ -121,6 +121,15 @@ def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequenc
     return target
 
 
+def endpoints_for_tests(client: AsyncClient) -> list[str] | None:
+    """Under pytest, the temporary database's endpoints, for a client without an address. Raises ConfigurationError."""
+    if (directory := _test_directory()) is None:
+        return None
+    from ostraka.embed.directory.clients import use_until_dropped
+
+    return use_until_dropped(client, directory)
+
+
 def _test_directory() -> Path | None:
     """The temporary database, in pytest and its child processes. Raises ConfigurationError."""
     if directory_for_tests is not None:  # It also holds in a test that clears the environment.
@@ -135,6 +144,6 @@ def refuse_without_plugin() -> NoReturn:
     from ostraka.errors import ConfigurationError
 
     raise ConfigurationError(
-        "connect() would use the real database, since pytest's plugin `ostraka` is disabled, has not started or has "
-        "ended: enable it, and connect from a conftest.py or a test, or give an address"
+        "a client without an address would use the real database, since pytest's plugin `ostraka` is disabled, has not "
+        "started or has ended: enable it, and connect from a conftest.py or a test, or give an address"
     )

@@ -9,7 +9,7 @@ from ostraka.client.environment import complete_login, defaults
 from ostraka.errors import ConfigurationError
 
 
-def test_only_a_client_without_endpoints_reads_the_variables(monkeypatch, tmp_path):
+def test_only_a_client_without_endpoints_reads_the_variables(monkeypatch, tmp_path, ostraka_environment):
     monkeypatch.setenv("OSTRAKA_ENDPOINTS", "127.0.0.1:1, 127.0.0.1:2")
     monkeypatch.setenv("OSTRAKA_USER", "ada:se:cret")
     assert AsyncClient().endpoints == AsyncClient("127.0.0.1:1,127.0.0.1:2").endpoints == ["127.0.0.1:1", "127.0.0.1:2"]

@@ -103,7 +103,7 @@ async def test_levels_on_the_last_member(three: Cluster, capsys: pytest.CaptureF
 
 
 async def test_wrong_arguments_are_explained() -> None:
-    async with AsyncClient() as client:
+    async with AsyncClient("127.0.0.1:1") as client:
         with pytest.raises(ValueError, match="there is no consistency 'strong': give one of linearizable, bounded"):
             await client.get("k", consistency="strong")
         with pytest.raises(ValueError, match="max_staleness is a positive number of seconds"):

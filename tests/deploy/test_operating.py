@@ -22,6 +22,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
+from ostraka.connecting import TEST_VARIABLE
 from ostraka.errors import EventsLost, OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
 from shop.app import Order
@@ -99,6 +100,7 @@ def running_shop():
     placed, folder = [], {path: path.read_bytes() for path in Path("cluster/shop").iterdir()}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("OSTRAKA_CLIENT_CONFIG", str(Path("cluster/shop/client.yaml").absolute()))
+        patch.setenv(TEST_VARIABLE, "")
         shop = Replica([])
     with closing(shop):
         until(lambda: shop.post("/products", name="tea", cents=450, stock=100) in (200, 409), "the shop has started")

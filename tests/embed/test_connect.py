@@ -233,6 +233,16 @@ def test_its_write_is_deleted():
     found = ostraka.connect().get_prefix("key")
     assert found.count == 0 and found.revision == 3
 
+def test_a_client_without_an_address_has_the_same_database(monkeypatch):
+    from ostraka.client import AsyncClient, Client
+    program = "from ostraka.client import Client; Client().put('child', '')"
+    subprocess.run([sys.executable, "-c", program], check=True)
+    monkeypatch.setenv("OSTRAKA_USER", "of:the real cluster")
+    with Client() as client:
+        client.put("parent", "")
+        assert AsyncClient().endpoints == client.endpoints
+    assert [pair.key for pair in ostraka.connect().scan(prefix="")] == [b"child", b"parent"]
+
 def test_pytest_does_not_rewrite_what_threads_import():
     import ostraka.testing.engine_cluster
     assert "@pytest_ar" in vars(ostraka.testing.engine_cluster)

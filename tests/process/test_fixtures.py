@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from ostraka.cli.__main__ import main
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.harness.cluster import ClusterFailed
 from ostraka.harness.recording import Recording
@@ -163,6 +164,21 @@ def test_a_slow_disk_delays_writes(ostraka_shared_cluster: ClusterUnderTest) -> 
 
 def test_a_shared_cluster_is_empty_and_healthy(ostraka_shared_cluster: ClusterUnderTest) -> None:
     assert not ostraka_shared_cluster.client().get_prefix("").kvs
+
+
+def test_a_shared_cluster_is_emptied_in_all_kinds_of_keyspace(_ostraka_session: ClusterUnderTest, request) -> None:
+    cluster = _ostraka_session
+    cluster.restart()
+    cluster.heal()
+    flags = ["--endpoints", ",".join(cluster.endpoints), "--timeout", str(DURING_FAULTS)]
+    assert main(["keyspace", "create", "orders", "--sharded", *flags]) == 0
+    assert main(["bucket", "create", "visits", "--type", "counter", *flags]) == 0
+    orders = cluster.client(keyspace="orders", timeout=DURING_FAULTS)
+    visits = cluster.client(timeout=DURING_FAULTS).bucket("visits")
+    orders.put("k", "v")
+    visits.counter("k").add(1)
+    request.getfixturevalue("ostraka_shared_cluster")
+    assert orders.get("k") is None and not list(visits.scan())
 
 
 @pytest.mark.slow

@@ -51,7 +51,7 @@ def with_free_ports(script):
 
 
 @pytest.mark.timeout(500)
-def test_the_commands_of_the_tutorial_work(tmp_path):
+def test_the_commands_of_the_tutorial_work(tmp_path, ostraka_environment):
     script = EXPECTATION.sub(checked, with_free_ports("".join(blocks("docs/start/tutorial.md"))))
     shutil.copy(ROOT / "examples/shop/app.py", tmp_path)
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "no_proxy": "*"}

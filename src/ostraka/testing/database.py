@@ -72,37 +72,44 @@ class TemporaryDatabase:
         if not self.is_used:
             return set()
         keys = set()
-        for name, keyspace in self._keyspaces():
+        for name, keyspace in _keyspaces(self._connect()):
             keys |= {StoredKey(name, pair.key, pair.mod_revision) for pair in keyspace.scan(prefix="", keys_only=True)}
-        for name, bucket in self._buckets():
+        for name, bucket in _buckets(self._connect()):
             keys |= {StoredKey(name, key, 0) for key, _ in bucket.scan()}
         return keys
 
     def clear(self) -> None:
         """Delete the keys of all keyspaces and buckets."""
-        if not self.is_used:
-            return
-        for _, keyspace in self._keyspaces():
-            keyspace.delete(prefix="")
-        for _, bucket in self._buckets():
-            for key, _ in bucket.scan():
-                bucket.register(key).delete()  # A deletion is the same for all types.
-
-    def _keyspaces(self) -> Iterator[tuple[str, Client]]:
-        from ostraka.api import etcd
-
-        client = self._connect()
-        yield "", client
-        for listed in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
-            with connect(self.path, keyspace=listed.name, timeout=CLEARING_TIMEOUT) as sharded:
-                yield listed.name, sharded
-
-    def _buckets(self) -> Iterator[tuple[str, Bucket]]:
-        from ostraka.api import etcd
-
-        client = self._connect()
-        for listed in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
-            yield listed.name, client.bucket(listed.name)
+        if self.is_used:
+            delete_all_keys(self._connect())
 
     def close(self) -> None:
         self._stack.close()
+
+
+def delete_all_keys(client: Client) -> None:
+    """Delete the keys of all keyspaces and buckets."""
+    for _, keyspace in _keyspaces(client):
+        if keyspace.range(prefix="", count_only=True).count:
+            with keyspace.session() as session:  # A session repeats the call if a leader changes.
+                session.delete(prefix="")
+    for _, bucket in _buckets(client):
+        for key, _ in bucket.scan():
+            bucket.register(key).delete()  # A deletion is the same for all types.
+
+
+def _keyspaces(client: Client) -> Iterator[tuple[str, Client]]:
+    from ostraka.api import etcd
+    from ostraka.client.access import another_client
+
+    yield "", client
+    for listed in client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces:
+        with another_client(client, keyspace=listed.name, timeout=CLEARING_TIMEOUT) as sharded:
+            yield listed.name, sharded
+
+
+def _buckets(client: Client) -> Iterator[tuple[str, Bucket]]:
+    from ostraka.api import etcd
+
+    for listed in client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest()).buckets:
+        yield listed.name, client.bucket(listed.name)

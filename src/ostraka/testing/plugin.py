@@ -19,7 +19,7 @@ import pytest
 
 from ostraka import connecting
 from ostraka.testing import plain_imports
-from ostraka.testing.database import TemporaryDatabase
+from ostraka.testing.database import TemporaryDatabase, delete_all_keys
 from ostraka.testing.summary import Summary
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("ostraka").addoption(
         "--ostraka-environment",
         action="store_true",
-        help="let ostraka.connect() use the database that the environment names; it is never emptied",
+        help="let ostraka.connect() and Client() use the database that the environment names; it is never emptied",
     )
 
 
@@ -90,7 +90,7 @@ def _ostraka_empty_database(pytestconfig: pytest.Config) -> None:
 
 @pytest.fixture
 def ostraka_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let `ostraka.connect()` read the environment, in this test and its child processes."""
+    """Let `ostraka.connect()` and `Client()` read the environment, in this test and its child processes."""
     _use_environment(monkeypatch)
 
 
@@ -131,12 +131,12 @@ def _ostraka_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clust
 
 @pytest.fixture
 def ostraka_shared_cluster(_ostraka_session: ClusterUnderTest) -> ClusterUnderTest:
-    """A cluster that all tests share, one after the other. Before each test it is healed, and its keys are deleted."""
+    """A cluster that all tests share, one after the other. Before each test it is healed, and all keys are deleted."""
     cluster = _ostraka_session
     cluster.restart()
     cluster.heal()
-    with cluster.client() as client, client.session() as session:  # A session repeats the call if a leader changes.
-        session.delete(prefix="")
+    with cluster.client() as client:
+        delete_all_keys(client)
     return cluster
 
 

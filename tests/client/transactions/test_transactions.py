@@ -323,13 +323,13 @@ async def test_a_server_without_sharded_keyspaces_is_not_used_for_one() -> None:
                 await call
     assert not member.calls, "a server that ignores the keyspace gets no request"
     with pytest.raises(ValueError, match="invalid characters"):
-        AsyncClient(keyspace="a\n")
+        AsyncClient("127.0.0.1:1", keyspace="a\n")
 
 
 @pytest.mark.parametrize("keyspace", [None, b"orders", 7])
 def test_the_name_of_a_keyspace_must_be_text(keyspace) -> None:
     with pytest.raises(TypeError, match="omit it for the default keyspace"):
-        AsyncClient(keyspace=keyspace)
+        AsyncClient("127.0.0.1:1", keyspace=keyspace)
 
 
 # ---- Repeated functions ----------------------------------------------------------------------------------------------

@@ -86,6 +86,14 @@ class _NodeUse:
         threading.Thread(target=self._stack.close, name="ostraka-close", daemon=True).start()
 
 
+def use_until_dropped(client: AsyncClient, directory: Path) -> list[str]:
+    """Keep a directory's node running as long as this client exists. Returns its endpoints."""
+    with ExitStack() as stack:
+        endpoints = directories.use(directory, stack)
+        _NodeUse(client, stack.pop_all())
+    return endpoints
+
+
 class DirectoryClient(Client):
     """The result of `ostraka.connect` for a directory."""
 

@@ -40,7 +40,7 @@ def run(command, endpoint, timeout=WHILE_STARTING):
 def fill_and_save(endpoint):
     for command in ("keyspace create orders --sharded", "put a 1", "put b 2 --keyspace orders", "status"):
         assert run(command, endpoint) == 0
-    assert run("backup save saved", endpoint) == run("snapshot save saved.db", endpoint) == 0
+    assert run("backup save saved", endpoint) == run("snapshot save saved.db --keyspace default", endpoint) == 0
 
 
 def value(endpoint, key, keyspace=""):

@@ -40,7 +40,7 @@ def _canonical(value: Any) -> bytes:
     try:
         return typed_json.encode(int(value) if isinstance(value, float) and value.is_integer() else value)
     except (TypeError, ValueError):  # Only its model can encode it. The default `repr` has an address.
-        return _canonical(value.__getstate__() if type(value).__repr__ is object.__repr__ else ascii(value))
+        return _canonical(value.__getstate__() if repr(value) == object.__repr__(value) else ascii(value))
 
 
 def _object(items: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -52,6 +52,6 @@ def _given_fields(record: Any) -> Iterator[tuple[str, bytes]]:
         text = _canonical(getattr(record, name, None))
         is_filled_container = text.startswith((b"[", b"{")) and text not in (b"[]", b"{}")
         if is_filled_container if field.has_factory else text != _canonical(field.default):
-            yield name, text
+            yield field.stored_name, text
     for name, value in (getattr(record, "__pydantic_extra__", None) or {}).items():
         yield name, _canonical(value)

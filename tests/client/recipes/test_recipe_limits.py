@@ -178,9 +178,9 @@ async def test_an_item_returns_if_its_take_is_cancelled_at_the_last_moment(endpo
     async def cancel_and_release(lock):
         monkeypatch.undo()
         waiting.cancel()
-        await lock.release()
+        await lock._release()
 
-    monkeypatch.setattr(locks.AsyncLock, "release", cancel_and_release)
+    monkeypatch.setattr(locks.AsyncLock, "_release", cancel_and_release)
     async with AsyncClient([endpoint]) as client, AsyncQueue(client, "jobs") as jobs:
         waiting = asyncio.create_task(taken(jobs))
         await until(lambda: keys(client, "__jobs/waiting/"))

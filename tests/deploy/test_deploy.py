@@ -69,7 +69,7 @@ def tool(name: str) -> str:
 
 
 def rendered(*settings: str) -> list[Any]:
-    command = [tool("helm"), "template", "db", str(CHART), "--namespace", "data", *settings]
+    command = [tool("helm"), "template", "db", str(CHART), "--namespace", "data", "--set=open=true", *settings]
     return list(yaml.safe_load_all(subprocess.run(command, capture_output=True, text=True, check=True).stdout))
 
 
@@ -258,7 +258,9 @@ def test_data_nodes_join_by_one_number(tmp_path: Path) -> None:
 
 
 def test_the_chart_is_valid() -> None:
-    subprocess.run([tool("helm"), "lint", "--strict", str(CHART)], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [tool("helm"), "lint", "--strict", "--set=open=true", str(CHART)], check=True, stdout=subprocess.DEVNULL
+    )
 
 
 def test_the_chart_uses_tls_and_further_settings() -> None:
@@ -376,10 +378,13 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [
-        ("init.secret=files,backup.url=s3://b/p", '["backup"] are unknown'),
-        ("init.secret=files,tls.enabled=true", '["tls.enabled"] are unknown'),
-        ("init.secret=files,settings.data-dir=/tmp/x", "must be below /data"),
-        ("init.secret=files,backups.url=bucket/x", "must be s3://"),
+        ("backup.url=s3://b/p", '["backup"] are unknown'),
+        ("tls.enabled=true", '["tls.enabled"] are unknown'),
+        ("settings.data-dir=/tmp/x", "must be below /data"),
+        ("backups.url=bucket/x", "must be s3://"),
+        ("open=null", "any pod could read"),
+        ("open=false,tls.clientSecret=clients", "any pod could read"),
+        ("open=false,tls.peerSecret=peers", "any pod could read"),
         ("recover=db-3", "is no pod"),
         ("keyspacePorts.a=2479,keyspacePorts.b=2479", "the same port"),
         ("replicaCount=null", "replicaCount"),
@@ -442,19 +447,31 @@ def test_compose_builds_one_image_for_all_members() -> None:
     assert {(each["image"], each["pull_policy"]) for each in services} == {("ostraka", "never")}
 
 
-def test_values_that_earlier_charts_have_ignored_are_only_a_warning() -> None:
-    command = [tool("helm"), "template", "db", str(CHART)]
-    assert "WARNING" not in subprocess.check_output(command, text=True)
-    mistyped = ["--set", "backup.url=s3://b/p,tls.enabled=true"]
-    assert 'WARNING: the values ["backup","tls.enabled"]' in subprocess.check_output([*command, *mistyped], text=True)
-    assert rendered(*mistyped) == rendered()
+def test_null_removes_an_unknown_value() -> None:
+    assert (
+        rendered("--set", "backup.url=s3://b/p,tls.enabled=true", "--set", "backup=null,tls.enabled=null") == rendered()
+    )
+
+
+@pytest.mark.parametrize("setting", ["init.secret=files", "tls.clientSecret=clients,tls.peerSecret=peers"])
+def test_a_secure_release_needs_no_consent(setting: str) -> None:
+    assert rendered("--set", f"open=false,{setting}") == rendered("--set", setting)
+
+
+@pytest.mark.slow
+def test_an_upgrade_keeps_an_open_release_but_opens_no_secure_one(upgrade: Any) -> None:
+    for installed in ("replicaCount=3", "tls.clientSecret=clients"):
+        assert upgrade(installed, installed)["StatefulSet", "db"]
+    assert "any pod could read" in upgrade("tls.clientSecret=clients,tls.peerSecret=peers", "replicaCount=3")
 
 
 def test_a_parent_chart_chooses_names_user_and_ports(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts/ostraka")
     own = {"fullnameOverride": "{{ .Release.Name }}-db", "userId": "", "keyspacePorts": {"orders": 2479}}
     (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
-    (tmp_path / "values.yaml").write_text(yaml.safe_dump({"global": {"a": 1}, "ostraka": own | {"dataNodes": 1}}))
+    (tmp_path / "values.yaml").write_text(
+        yaml.safe_dump({"global": {"a": 1}, "ostraka": own | {"dataNodes": 1, "open": True}})
+    )
     text = subprocess.check_output([tool("helm"), "template", "shop", tmp_path], text=True)
     assert all(each["metadata"]["name"].startswith("shop-db") for each in yaml.safe_load_all(text))
     assert "runAsUser" not in text and text.count(" port: 2479") == 4 and "urls=orders=http://0.0.0.0:2479" in text
@@ -492,10 +509,10 @@ def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("setting", ["", "settings.consensus=pbft", "initialClusterState=new"])
 def test_pods_join_and_restore_by_themselves_where_they_can(setting: str) -> None:
-    variables = pods("--set", f"backups.claim=shared,backups.autoRestore=false,{setting}")[0].variables
+    variables = pods("--set", f"backups.claim=shared,{setting}")[0].variables
     assert variables["OSTRAKA_AWAIT_RESTORE"] == ("false" if setting else "true")
     assert variables.get("OSTRAKA_AUTO_RESTORE", "false") == "false"
-    variables = pods("--set", f"backups.claim=shared,{setting}")[0].variables
+    variables = pods("--set", f"backups.claim=shared,backups.autoRestore=true,{setting}")[0].variables
     assert variables["OSTRAKA_AUTO_JOIN"] == variables["OSTRAKA_AUTO_RESTORE"] == ("false" if setting else "true")
 
 

@@ -50,7 +50,6 @@ backups:
   secret: ""  # A secret with variables for S3, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   serviceAccountName: ""  # An existing account for the members, whose identity may use the bucket.
   # true: if all volumes are empty, restore the newest backup without asking. Default: as installed, or else false.
-  # With `helm template` or Argo CD, and without the values of `ostraka init`, the default is true.
   autoRestore: null
 
 # Instead of `init`: Secrets of type kubernetes.io/tls with tls.crt, tls.key and ca.crt.
@@ -58,6 +57,9 @@ tls:
   clientSecret: ""
   peerSecret: ""
   rootSecret: ""  # A client certificate with the CommonName root, for commands in the pods.
+
+# true: install without `init`, and without the first two Secrets of `tls`. Any pod can then read and change all data.
+open: false
 
 # The user and group of all pods. "": the platform chooses them, as OpenShift does.
 userId: 10001

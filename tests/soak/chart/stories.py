@@ -276,7 +276,9 @@ def unattended(cluster):
     cluster.create("PersistentVolumeClaim", "backups", spec=spec)
     options = "-n data --wait --set replicaCount=1,backups.claim=backups,settings.backup-interval=10s"
     for namespace in ("data", "absent"):
-        new = cluster.run(f"helm install db deploy/helm/ostraka {options} -n {namespace} --dry-run=server")
+        new = cluster.run(
+            f"helm install db deploy/helm/ostraka {options} --set open=true -n {namespace} --dry-run=server"
+        )
         assert "OSTRAKA_AWAIT_RESTORE" in new and "OSTRAKA_AUTO_RESTORE" not in new
     cluster.run(f"helm install db release/deploy/helm/ostraka {options}")
     cluster.ostraka("put key kept")

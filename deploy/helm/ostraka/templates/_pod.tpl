@@ -168,10 +168,6 @@ spec:
         - name: OSTRAKA_AWAIT_RESTORE
           value: {{ and $isAutomatic $awaits | quote }}
         {{- $restores := kindIs "bool" $backups.autoRestore | ternary (toString $backups.autoRestore) $installed.OSTRAKA_AUTO_RESTORE }}
-        {{- /* `helm template` sees not even an empty list. Its release may be an installed one, which relies on the former default. */}}
-        {{- if not (or $restores (include "ostraka.initSecret" .) (lookup "apps/v1" "StatefulSet" .Release.Namespace "")) }}
-        {{- $restores = "true" }}
-        {{- end }}
         {{- if or $restores (not $isAutomatic) }}{{/* Otherwise the settings of `ostraka init` decide. */}}
         - name: OSTRAKA_AUTO_RESTORE
           value: {{ and $isAutomatic (or (include "ostraka.hasBackups" .) (include "ostraka.initSecret" .)) (eq (toString $restores) "true") | empty | not | quote }}

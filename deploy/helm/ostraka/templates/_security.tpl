@@ -33,6 +33,19 @@
 {{- end }}
 {{- end }}
 
+{{- /* Refuses a cluster with a port that needs no certificate, unless `open` asks for it, or it is installed so. */}}
+{{- define "ostraka.checkOpenness" -}}
+{{- $isClosed := or (include "ostraka.initSecret" .) (and .Values.tls.clientSecret .Values.tls.peerSecret) }}
+{{- $wasOpen := false }}
+{{- range include "ostraka.installed" . | fromJson | dig "spec" "template" "spec" "containers" list }}
+{{- $flags := join " " .args }}
+{{- $wasOpen = not (and (contains "--trusted-ca-file=" $flags) (contains "--peer-trusted-ca-file=" $flags)) }}
+{{- end }}
+{{- if not (or $isClosed $wasOpen .Values.open) }}
+{{- fail "any pod could read and change all data: give the values of `ostraka init --kubernetes`, or both tls.clientSecret and tls.peerSecret, or accept that with open=true; nothing was changed" }}
+{{- end }}
+{{- end }}
+
 {{- /* The Secrets of a pod, as a map of volume names to their `secret` and `path`. */}}
 {{- define "ostraka.secrets" -}}
 {{- with include "ostraka.initSecret" . }}

@@ -1,8 +1,5 @@
-{{/*
-A warning about unknown values and unsafe paths; empty if there are none. Earlier charts have accepted such values,
-so they are an error only together with the values of `ostraka init`.
-*/}}
-{{- define "ostraka.warning" -}}
+{{- /* Refuses unknown values and unsafe paths. A value of null is none: that removes one from an installed release. */}}
+{{- define "ostraka.checkNames" -}}
 {{- $sections := dict
   "image" (list "repository" "tag" "pullPolicy")
   "init" (list "release" "files" "secret")
@@ -11,23 +8,23 @@ so they are an error only together with the values of `ostraka init`.
   "tls" (list "clientSecret" "peerSecret" "rootSecret")
   "resources" (list "requests" "limits" "claims") -}}
 {{- $others := list "global" "enabled" "imagePullSecrets" "fullnameOverride" "replicaCount" "dataNodes" "rolling"
-  "joinSecret" "zoneField" "initialClusterState" "recover" "keyspacePorts" "settings" "userId" "topologyKey" "zoneKey"
+  "joinSecret" "zoneField" "initialClusterState" "recover" "keyspacePorts" "open" "settings" "userId" "topologyKey" "zoneKey"
   "nodeSelector" "tolerations" "podAnnotations" -}}
 {{- $unknown := list -}}
 {{- range $name, $value := .Values -}}
   {{- if hasKey $sections $name -}}
-    {{- range $inner, $_ := $value -}}
-      {{- if not (has $inner (get $sections $name)) -}}
+    {{- range $inner, $innerValue := $value -}}
+      {{- if not (or (has $inner (get $sections $name)) (kindIs "invalid" $innerValue)) -}}
         {{- $unknown = append $unknown (printf "%s.%s" $name $inner) -}}
       {{- end -}}
     {{- end -}}
-  {{- else if not (has $name $others) -}}
+  {{- else if not (or (has $name $others) (kindIs "invalid" $value)) -}}
     {{- $unknown = append $unknown $name -}}
   {{- end -}}
 {{- end -}}
 {{- $problems := list -}}
 {{- if $unknown -}}
-  {{- $problems = append $problems (printf "the values %s are unknown, and have no effect: see values.yaml for the right names" (toJson $unknown)) -}}
+  {{- $problems = append $problems (printf "the values %s are unknown: see values.yaml for the right names, and remove one from an installed release with --set NAME=null" (toJson $unknown)) -}}
 {{- end -}}
 {{- range $name := list "data-dir" "wal-dir" -}}
   {{- if not (get ($.Values.settings | default dict) $name | default "/data" | toString | clean | regexMatch "^/data(/|$)") -}}
@@ -40,8 +37,7 @@ so they are an error only together with the values of `ostraka init`.
   {{- end -}}
 {{- end -}}
 {{- if $problems -}}
-  {{- if or (.Values.init).files (.Values.init).secret }}{{ fail (join "; " $problems) }}{{ end -}}
-WARNING: {{ join "; " $problems }}
+  {{- fail (printf "%s; nothing was changed" (join "; " $problems)) -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,8 +1,5 @@
 {{- define "ostraka.services" -}}
 # For clients.
-{{- with include "ostraka.warning" . }}
-# {{ . }}
-{{- end }}
 apiVersion: v1
 kind: Service
 metadata:

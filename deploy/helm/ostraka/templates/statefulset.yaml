@@ -40,7 +40,9 @@ spec:
           requests:
             storage: {{ .Values.storage.size }}
 {{- end }}
+{{- include "ostraka.checkNames" . }}
 {{- include "ostraka.checkValues" . }}
 {{- include "ostraka.checkSecurity" . }}
 {{- include "ostraka.checkIdentity" . }}
+{{- include "ostraka.checkOpenness" . }}
 {{- include "ostraka.forAllNodes" (list "ostraka.statefulset" .) }}

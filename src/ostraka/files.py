@@ -35,7 +35,7 @@ class WholeFile:
                     _delete_if_abandoned(other)
         while True:
             self.temporary = path.with_name(f"{path.name}.{os.urandom(6).hex()}.part")
-            self.file: BinaryIO = open(self.temporary, "xb", opener=_open_private)  # noqa: SIM115
+            self.file: BinaryIO = open(self.temporary, "xb", opener=open_file)  # noqa: SIM115
             with contextlib.suppress(OSError):  # If locks don't work, no writer deletes the file either.
                 lock(self.file, wait=True)
             if self.temporary.exists():  # Another writer may have deleted it before it was locked.
@@ -81,10 +81,6 @@ class WholeFile:
                 raise FileExistsError(errno.EEXIST, "This file exists", str(self._path)) from None
             return False
         return True
-
-
-def _open_private(path: str, flags: int) -> int:
-    return open_file(path, flags, 0o600)
 
 
 def _delete_if_abandoned(path: Path) -> None:

@@ -13,13 +13,13 @@ import os
 import stat
 from typing import Final
 
-from ostraka.system.files import NO_FOLLOW, open_file
+from ostraka.system.files import NO_FOLLOW, PRIVATE, open_file
 from ostraka.system.users import ROOT, is_root
 
 _WRITABLE_BY_OTHERS: Final = stat.S_IWGRP | stat.S_IWOTH
 
 
-def open_checked(path: str | os.PathLike[str], flags: int, mode: int = 0o666, dir_fd: int | None = None) -> int:
+def open_checked(path: str | os.PathLike[str], flags: int, mode: int = PRIVATE, dir_fd: int | None = None) -> int:
     """`os.open` for a file in a data directory that is written in place. It suits the `opener` of `open`."""
     if is_root() and not check_link(path, dir_fd):
         flags |= NO_FOLLOW  # A link may appear after the check.

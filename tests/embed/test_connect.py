@@ -186,7 +186,7 @@ def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
         assert not (directory / "client.sock").exists()
         db = ostraka.connect(directory, timeout=WHILE_STARTING)
         write_at(server.pid)
-        assert stat.S_IMODE((directory / "client.sock").stat().st_mode) == 0o700
+        assert stat.S_IMODE((directory / "client.sock").stat().st_mode) == 0o600
     with db:
         write_at(os.getpid())
         deputy = directories._open[directory].node._wrapped._server.config

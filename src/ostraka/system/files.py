@@ -21,6 +21,8 @@ from typing import IO, Final
 
 AnyPath = str | os.PathLike[str]
 
+PRIVATE: Final = 0o600  # The mode of new files, whatever the umask allows: see `users`.
+
 if sys.platform != "win32":
     import fcntl
 
@@ -31,8 +33,11 @@ if sys.platform != "win32":
     NO_BLOCK: Final = os.O_NONBLOCK
     _DSYNC: Final[int] = getattr(os, "RWF_DSYNC", 0)  # Only Linux has it, and only a Python built for glibc 2.26+.
 
-    def open_file(path: AnyPath, flags: int, mode: int = 0o666, dir_fd: int | None = None) -> int:
-        """`os.open` in binary mode. If `mode` excludes other users, a new file is private on all systems."""
+    def open_file(path: AnyPath, flags: int, mode: int = PRIVATE, dir_fd: int | None = None) -> int:
+        """`os.open` in binary mode. If `mode` excludes other users, a new file is private on all systems.
+
+        It suits the `opener` of `open`.
+        """
         return os.open(path, flags, mode, dir_fd=dir_fd)
 
     def set_blocking(descriptor: int) -> None:
@@ -110,7 +115,7 @@ else:
 
     from ostraka.system import windows_files
 
-    def open_file(path: AnyPath, flags: int, mode: int = 0o666, dir_fd: int | None = None) -> int:
+    def open_file(path: AnyPath, flags: int, mode: int = PRIVATE, dir_fd: int | None = None) -> int:
         return windows_files.retry_while_held(lambda: windows_files.open_shared(os.fspath(path), flags, mode))
 
     OPENER: Final[Callable[[str, int], int] | None] = open_file

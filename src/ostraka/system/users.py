@@ -1,18 +1,25 @@
 """Owners of files, and privacy from the other users of a machine.
 
+All that a node creates is private: files come from `files.open_file`, directories from `make_private_directory`, and
+sockets from `bind_private`. Libraries such as RocksDB choose their own modes, so their files are in a private
+directory. The umask is never changed, since it belongs to the whole program. A directory that exists keeps its mode.
+
 Windows ignores modes. There, a private file has an access list with its user, the system and the administrators. A
 private directory passes that list on to its files. No user counts as root there.
 
-Evidence: tests/system/test_users.py.
+Evidence: tests/system/test_users.py, tests/embed/test_private_files.py.
 """
 
 from __future__ import annotations
 
 import os
+import socket
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
+
+from ostraka.system.files import PRIVATE
 
 ROOT: Final = 0
 
@@ -27,7 +34,18 @@ if sys.platform != "win32":
 
     def make_private_directory(path: Path, parents: bool = False) -> None:
         """Create a directory that only this user can open, unless it exists. Raises OSError."""
-        path.mkdir(mode=0o700, parents=parents, exist_ok=True)
+        if parents and not path.parent.exists():  # `mkdir` would leave the modes of parents to the umask.
+            make_private_directory(path.parent, parents=True)
+        path.mkdir(mode=0o700, exist_ok=True)
+
+    def bind_private(sock: socket.socket, path: str) -> None:
+        """Bind a Unix socket that only this user can call. Raises OSError."""
+        if sys.platform == "linux":
+            os.fchmod(sock.fileno(), PRIVATE)  # The file takes the mode of the socket.
+            sock.bind(path)
+        else:
+            sock.bind(path)
+            os.chmod(path, PRIVATE, follow_symlinks=False)  # Nobody can connect before `listen`.
 
     def protect_directory(path: Path, is_own: Callable[[str], object]) -> None:
         """Keep other users from the files of an existing directory, where their modes don't. Raises OSError.
@@ -41,7 +59,7 @@ if sys.platform != "win32":
     def protect_file(path: Path, descriptor: int, status: os.stat_result) -> None:
         """Make an open file private. Raises OSError."""
         if status.st_mode & 0o077:
-            os.fchmod(descriptor, 0o600)
+            os.fchmod(descriptor, PRIVATE)
 
     def is_exposed(status: os.stat_result) -> bool:
         """True if the mode of a file is too open for a secret."""
@@ -87,6 +105,9 @@ else:
         except OSError:
             if not path.is_dir():
                 raise
+
+    def bind_private(sock: socket.socket, path: str) -> None:
+        raise AssertionError("Unix sockets have a stand-in: see `loopback`")
 
     def protect_directory(path: Path, is_own: Callable[[str], object]) -> None:
         if path.is_dir() and windows_access.inherits_access(str(path)):

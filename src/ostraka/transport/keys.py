@@ -30,7 +30,7 @@ from ostraka.model.effects import Claim
 from ostraka.model.requests import KEY_BYTES
 from ostraka.system.files import open_file, replace, sync_file
 from ostraka.system.locks import locked_directory
-from ostraka.system.users import is_exposed, protect_directory
+from ostraka.system.users import is_exposed, make_private_directory, protect_directory
 from ostraka.text import decode_text, read_text
 from ostraka.transport.key_file import MADE_BY, read_key_file
 
@@ -108,7 +108,7 @@ def make_keys(directory: Path, names: Sequence[str]) -> None:
     paths = [directory / f"{name}.key" for name in names]
     if there := [str(path) for path in (*paths, directory / CLUSTER_KEYS_FILE) if path.exists()]:
         raise ConfigurationError(f"{there[0]} exists already, and is not overwritten: choose another directory")
-    directory.mkdir(parents=True, exist_ok=True)
+    make_private_directory(directory, parents=True)
     protect_directory(directory, lambda name: False)
     lines = ["# The public keys of all members. Each member needs a copy of this file, as --cluster-keys."]
     lines += [f"{name} {new_key(directory, name).hex()}" for name in names]

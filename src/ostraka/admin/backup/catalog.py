@@ -29,6 +29,7 @@ from ostraka.errors import Corruption, Refused, StorageError
 from ostraka.files import WholeFile
 from ostraka.model.paths import require_local
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
+from ostraka.system.users import make_private_directory
 
 MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
 
@@ -87,7 +88,7 @@ class Backup:
         target = Path(require_local(str(directory)))
         if taken := [part.plain_name for part in self._manifest.parts if (target / part.plain_name).exists()]:
             raise Refused(f"{directory} has {taken[0]} already: give a new directory; nothing was written")
-        target.mkdir(parents=True, exist_ok=True)
+        make_private_directory(target, parents=True)
         for part in self._manifest.parts:
             reporter.say(f"writing {target / part.plain_name}")
             with (

@@ -20,6 +20,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile
 from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, parse_s3_url, s3_encryption
 from ostraka.system.files import OPENER, delete, replace, sync_directory
+from ostraka.system.users import make_private_directory
 
 OnBytes = Callable[[int], None]
 """Gets the size of each chunk of a transfer. It is called in several threads."""
@@ -175,7 +176,7 @@ class Directory:
     def _make(self) -> None:
         for directory in reversed([self.path, *self.path.parents]):
             if not directory.exists():
-                directory.mkdir(exist_ok=True)
+                make_private_directory(directory)
                 sync_directory(directory.parent)
 
     def store(self, path: Path, name: str, on_bytes: OnBytes) -> None:

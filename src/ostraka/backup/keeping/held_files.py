@@ -16,6 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ostraka.system.files import PRIVATE
+
 EVICTION_PAUSE: Final = 3600  # Seconds. Other writes may hide the return of the space, so a pause must also expire.
 MIN_FREED_SHARE: Final = 0.125  # The part of the deleted bytes that must return. The file system may compress.
 _MARKER: Final = re.compile(r"eviction-paused-at-(\d+)-until-(\d+)-free")
@@ -50,7 +52,7 @@ def freed_by(delete: Callable[[], int], directory: Path, readings: Iterable[int]
         if free >= lowest + expected:
             return size
     with suppress(OSError):
-        (directory / f"eviction-paused-at-{int(time.time())}-until-{lowest + expected}-free").touch()
+        (directory / f"eviction-paused-at-{int(time.time())}-until-{lowest + expected}-free").touch(PRIVATE)
     return None
 
 

@@ -230,7 +230,7 @@ def require_new(folder: Path) -> None:
 def write_folder(folder: Path, files: Files) -> None:
     """Create a folder that only its owner may read. Raises OSError, also if the folder has files already."""
     folder = folder.resolve()
-    folder.parent.mkdir(parents=True, exist_ok=True)
+    folder.parent.mkdir(0o755, parents=True, exist_ok=True)  # Its folders may be given to different users.
     with tempfile.TemporaryDirectory(prefix=".init-", dir=folder.parent) as temporary:
         protect_new_directory(Path(temporary))
         for name, content in files.items():

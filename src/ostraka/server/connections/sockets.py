@@ -15,8 +15,9 @@ from weakref import WeakSet
 
 from ostraka.system import loopback
 from ostraka.system.sockets import HAS_UNIX_SOCKETS, UNIX_FAMILY, allow_rebinding
+from ostraka.system.users import bind_private
 from ostraka.transport.unix import short_path
-from ostraka.transport.urls import UNIX
+from ostraka.transport.urls import SOCKET, UNIX
 
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 BACKLOG: Final = 1024  # Connections that may wait until they are accepted.
@@ -97,7 +98,11 @@ def _listen(sock: socket.socket, address: Any, listens: bool = True) -> socket.s
     """Let the socket listen at this address, or close it. Raises OSError."""
     _bound.add(sock)
     try:
-        sock.bind(address)
+        # The socket of a data directory needs no login. One that the user names is a port, and follows the umask.
+        if isinstance(address, str) and os.path.basename(address) == SOCKET:
+            bind_private(sock, address)
+        else:
+            sock.bind(address)
         if listens:
             sock.listen(BACKLOG)
     except OSError:

@@ -5,6 +5,7 @@ The file is never synced, and its errors are ignored: the log has the same event
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -16,6 +17,7 @@ import msgspec
 from ostraka.api.monitoring import Event
 from ostraka.links import open_checked
 from ostraka.server.monitoring.records import MAX_EVENTS
+from ostraka.system.users import protect_file
 
 
 class EventFile:
@@ -45,3 +47,4 @@ class EventFile:
     def _write(self, mode: str, lines: bytes) -> None:
         with suppress(OSError), open(self._path, mode, opener=open_checked) as file:
             file.write(lines)
+            protect_file(self._path, file.fileno(), os.fstat(file.fileno()))  # An earlier release has left it open.

@@ -20,11 +20,17 @@ from ostraka.system.files import OPENER, open_file
 from ostraka.system.locks import lock, unlock
 from ostraka.system.users import set_group, set_mode_and_owner
 
+FILE_MODE: Final = 0o640  # A log may name keys. Its group can read it, as a collector of logs must.
+DIRECTORY_MODE: Final = 0o750
+
 
 def create_directory_of(path: str) -> None:
     """Create the missing directories of a log file. Raises OSError."""
-    with suppress(FileExistsError):  # If it is no directory, opening the file gives the clearer error.
-        os.makedirs(os.path.dirname(os.path.realpath(path)), 0o755)
+    directory = os.path.dirname(os.path.realpath(path))
+    if not os.path.exists(directory):  # If it is no directory, opening the file gives the clearer error.
+        create_directory_of(directory)
+        with suppress(FileExistsError):  # Another process has been faster.
+            os.mkdir(directory, DIRECTORY_MODE)
 
 
 class RotatingFile(io.FileIO):

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from ostraka.errors import ConfigurationError
 from ostraka.server.process.config import LogRotation
-from ostraka.server.process.log_rotation import RotatingFile, create_directory_of
+from ostraka.server.process.log_rotation import FILE_MODE, RotatingFile, create_directory_of
+from ostraka.system.files import open_file
 from ostraka.text import printable
 
 CONSOLE_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
@@ -101,6 +102,8 @@ def _handler(output: str, rotation: LogRotation | None) -> logging.Handler:
     try:
         if rotation is not None:
             create_directory_of(output)
+        if not os.path.exists(output):
+            os.close(open_file(output, os.O_WRONLY | os.O_CREAT, FILE_MODE))
         handler = logging.FileHandler(output, encoding="utf-8", errors="backslashreplace")
         if rotation is not None and os.path.isfile(output):  # A pipe or a device must keep its name.
             assert handler.stream is not None, "the handler has opened the file"

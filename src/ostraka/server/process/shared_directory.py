@@ -108,19 +108,12 @@ class SharedDirectory:
             await clocks.sleep(FIRST_WORKER_INTERVAL)
         await self.take_over()
         try:
-            await accept(self._bind())
+            await accept(bind_until_closed(self._serving, f"{UNIX}{self._path / SOCKET}", 0))
         except OSError as error:
             log.warning("can't listen on %s: %s; programs must use a client URL", self._path / SOCKET, error)
 
     def _has_workers(self) -> bool:
         return os.path.exists(self._path / WORKERS_LOCK)
-
-    def _bind(self) -> socket.socket:
-        mask = os.umask(0o077)  # It has no TLS, so it is only for the user who can read the data anyway.
-        try:
-            return bind_until_closed(self._serving, f"{UNIX}{self._path / SOCKET}", 0)
-        finally:
-            os.umask(mask)
 
     def close(self) -> None:
         self._stack.close()

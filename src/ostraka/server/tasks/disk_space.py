@@ -34,7 +34,7 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.member import Member
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
-from ostraka.system.files import free_bytes, volume_bytes
+from ostraka.system.files import free_bytes, open_file, volume_bytes
 
 MIN_FREE_BYTES: Final = 96 << 20
 """Free bytes below which a disk counts as full: a flush of the table must still fit."""
@@ -418,7 +418,7 @@ def keep_reserve(directory: Path) -> None:
     if path.exists():
         return
     try:
-        with path.open("xb") as file:
+        with open(path, "xb", opener=open_file) as file:
             if hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(file.fileno(), 0, size)
             else:

@@ -18,6 +18,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ostraka.errors import ConfigurationError
 from ostraka.system.files import open_file
+from ostraka.system.users import make_private_directory
 from ostraka.transport.certificates import pem
 from ostraka.transport.tls import TlsConfig
 
@@ -32,7 +33,7 @@ def with_generated_certificate(config: TlsConfig, directory: Path, hosts: Iterab
     cert_file, key_file = directory / "cert.pem", directory / "key.pem"
     try:
         if not _is_usable(config.flag("auto-tls"), cert_file, key_file):
-            directory.mkdir(parents=True, exist_ok=True)
+            make_private_directory(directory, parents=True)
             _write(cert_file, key_file, sorted({"localhost", *hosts}), config.validity_years)
     except OSError as error:
         raise ConfigurationError(

@@ -11,6 +11,7 @@ from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
 from ostraka.model.faults import faulty
+from ostraka.system.users import make_private_directory
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key
 
 
@@ -76,6 +77,6 @@ def new(arguments: Sequence[str]) -> int:
     parser.add_argument("directory", type=path_argument, metavar="DIR", help="directory for the new file")
     parser.add_argument("name", metavar="NAME", help="name of the member or the user")
     options = parser.parse_args(arguments)
-    options.directory.mkdir(parents=True, exist_ok=True)
+    make_private_directory(options.directory, parents=True)
     print(options.name, new_key(options.directory, options.name).hex())
     return DONE

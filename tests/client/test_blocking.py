@@ -10,12 +10,14 @@ import threading
 import time
 from concurrent.futures import CancelledError
 from typing import Any
+from unittest.mock import AsyncMock, create_autospec
 
 import pytest
 
 import ostraka.client
 from ostraka.client import Client, blocking, kv, lease, locks, threads, transactions, watch
 from ostraka.errors import NotExecuted
+from ostraka.recipes import AsyncQueue, Queue
 from tests.timeouts import NEVER_REACHED
 
 PAIRS = [
@@ -63,6 +65,13 @@ def test_a_blocking_class_has_the_same_methods(original: type, wrapper: type) ->
 def test_all_blocking_classes_are_compared() -> None:
     assert len(PAIRS) >= 11, PAIRS
     assert signature(ostraka.client.AsyncClient) == signature(ostraka.client.Client)
+
+
+def test_mocks_know_which_methods_are_awaited() -> None:
+    assert isinstance(create_autospec(ostraka.client.AsyncTransaction, instance=True).put, AsyncMock)
+    assert isinstance(create_autospec(AsyncQueue, instance=True).put, AsyncMock)
+    assert not isinstance(create_autospec(blocking.Transaction, instance=True).add, AsyncMock)
+    assert not isinstance(create_autospec(Queue, instance=True).put, AsyncMock)
 
 
 @pytest.mark.medium

@@ -9,7 +9,7 @@
 - `durations`     seconds or a `timedelta`;
 - `session`       writes that are retried, and executed once; reads that show them;
 - `levels`        the consistency levels of reads;
-- `transactions`  interactive transactions;
+- `transactions`  interactive transactions; `savepoints` and `awaited` prevent commits of half the work;
 - `collections`   typed rows with indexes;
 - `watch`         events of a range;
 - `lease`         leases, their renewal, and their loss;

@@ -1,4 +1,4 @@
-"""The arguments of functions and methods with `transactional`, for both clients.
+"""The arguments of functions and methods with `transactional`, and their calls within a transaction, for both clients.
 
 Follows:  FoundationDB's decorator of the same name: a function that is given a transaction joins it.
 """
@@ -6,12 +6,16 @@ Follows:  FoundationDB's decorator of the same name: a function that is given a 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from ostraka.client.connections.calls import Calls
 from ostraka.client.transactions import AsyncTransaction
+from ostraka.errors import OstrakaError
+
+if TYPE_CHECKING:
+    from ostraka.client.blocking import Transaction
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result", covariant=True)
@@ -44,20 +48,57 @@ class TransactionParameter:
         self._kind: Final = kind
         self._calls: Final = calls
 
-    def is_given(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-        """True if the caller passes its own transaction. Raises ValueError for that of another client."""
+    def given(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """The transaction that the caller passes, or None. Raises ValueError for that of another client."""
         given = args[self._position] if len(args) > self._position else kwargs.get(self._name)
         if not isinstance(given, self._kind):
-            return False
+            return None
         try:
             self._signature.bind(*args, **kwargs)
         except TypeError:
-            return False  # The function takes a second transaction.
+            return None  # The function takes a second transaction.
         transaction = getattr(given, "_wrapped", given)
         assert isinstance(transaction, AsyncTransaction)
         if transaction._calls is not self._calls:  # It may be in another keyspace.
             raise ValueError("a function can only join a transaction of the client whose `transactional` it has")
-        return True
+        return given
 
     def insert(self, transaction: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
         return *args[: self._position], transaction, *args[self._position :]
+
+
+async def run_joined(transaction: AsyncTransaction, function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+    """Run a function as a part of a transaction. If it raises, discard its writes."""
+    savepoints = transaction._savepoints
+    savepoint = savepoints.begin(has_threads=False)
+    try:
+        result = await function()
+    except BaseException:
+        savepoint.has_failed = True
+        savepoints.roll_back(savepoint)
+        raise
+    finally:
+        savepoints.leave(savepoint)
+    savepoints.release(savepoint)
+    return result
+
+
+def run_joined_blocking(transaction: Transaction, function: Callable[[], Any]) -> Any:
+    """As `run_joined`, for threads."""
+    savepoints = transaction._wrapped._savepoints
+
+    async def roll_back() -> None:  # It takes turns with the calls of other threads.
+        savepoints.roll_back(savepoint)
+
+    savepoint = savepoints.begin(has_threads=True)
+    try:
+        result = function()
+    except BaseException:
+        savepoint.has_failed = True
+        with suppress(OstrakaError):  # The client is closed, so nothing commits.
+            transaction._thread.run(roll_back())
+        raise
+    finally:
+        savepoints.leave(savepoint)
+    savepoints.release(savepoint)
+    return result

@@ -22,6 +22,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Sel
 from ostraka.api import etcd
 from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import outside_writes
+from ostraka.client.awaited import awaited_in
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.inline import is_inline, to_loop
@@ -31,6 +32,7 @@ from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
+from ostraka.client.savepoints import Savepoint, Savepoints
 from ostraka.client.session import REQUEST_WINDOW, SessionPool
 from ostraka.client.tracing import NO_SPAN
 from ostraka.client.ttl_leases import write_with_ttls
@@ -194,6 +196,9 @@ class _Write(NamedTuple):
     keeps_lease: bool = False  # `lease` is the one that the key has in the snapshot.
 
 
+_awaited: Final = awaited_in(lambda transaction, _: transaction)
+
+
 class AsyncTransaction(AsyncBasicKV):
     """A transaction, created by `AsyncClient.transaction`. It reads one snapshot, and its own writes.
 
@@ -201,7 +206,14 @@ class AsyncTransaction(AsyncBasicKV):
 
     Raises Conflict if another transaction has changed what this one has read: nothing was written, so run it again.
     Raises OutcomeUnknown only if no member could tell the outcome before the client's timeout.
+    Raises Refused, and writes nothing, if one of its calls was not awaited.
     """
+
+    put = _awaited(AsyncBasicKV.put)
+    get = _awaited(AsyncBasicKV.get)
+    get_prefix = _awaited(AsyncBasicKV.get_prefix)
+    range = _awaited(AsyncBasicKV.range)
+    delete = _awaited(AsyncBasicKV.delete)
 
     def __init__(self, calls: Calls, attempts: Attempts, sessions: CommitSessions | None = None) -> None:
         self._calls = calls
@@ -214,6 +226,8 @@ class AsyncTransaction(AsyncBasicKV):
         self._reservation = 0  # The number of the reservation; 0: none.
         self._reads: Final[dict[tuple[bytes, bytes], None]] = {}  # All keys and ranges that were read.
         self._writes: Final[dict[bytes, _Write]] = {}
+        self._savepoints: Final = Savepoints(self._writes)
+        self._expected: Final[list[tuple[Any, list[Savepoint]]]] = []  # See `_expect`.
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
@@ -264,9 +278,11 @@ class AsyncTransaction(AsyncBasicKV):
             await to_loop()  # After the commit, a move could fail with the claim that nothing was executed.
         if kind is None:
             self._check_open()
+        refusal = self._refusal() if kind is None else None
+        self._expected.clear()
         self._open = keeps_reservation = False
         try:
-            await self._end(kind)
+            await self._end(kind if refusal is None else Refused)
         except Conflict:
             self._refuse_own_conflict()
             keeps_reservation = True  # Others wait for it, so its next attempt must not queue behind them.
@@ -274,9 +290,28 @@ class AsyncTransaction(AsyncBasicKV):
         finally:
             if not keeps_reservation:
                 self._sessions.slots.release(self._attempts)
+        if refusal is not None:
+            raise Refused(f"the transaction wrote nothing, since {refusal}")
         with suppress(OstrakaError):  # The transaction has succeeded, and later readers try again.
             for write in self._afterwards.values() if kind is None else ():
                 await write.store()
+
+    def _expect(self, call: Coroutine[Any, Any, Any]) -> None:
+        """Commit only if this call has ended by then. A caller without a loop is blocking, so it waits anyway."""
+        if self._open and asyncio._get_running_loop() is not None:
+            self._expected.append((call, self._savepoints.current()))
+
+    def _refusal(self) -> str | None:
+        """The reason why a commit would have only a part of the program's writes and checks."""
+        for call, savepoints in self._expected:
+            if call.cr_frame is not None and not any(savepoint.has_failed for savepoint in savepoints):
+                return f"its call of {call.__name__}() has not ended: await each call before the transaction ends"
+        if self._savepoints.has_failed_writes:
+            return (
+                "a transactional function has raised an error in it, and its writes can't be separated from the calls "
+                "of other tasks or threads: let them take turns, or don't catch the error"
+            )
+        return None
 
     def _refuse_own_conflict(self) -> None:
         """Raise SelfConflict if the function keeps causing its conflict, so that a retry would only repeat its writes.
@@ -304,6 +339,7 @@ class AsyncTransaction(AsyncBasicKV):
                 empty = etcd.CommitRequest(request=self._attempts.request, reservation=self._reservation)
                 await self._sessions.commit(empty)
 
+    @_awaited
     async def add(self, key: Key, amount: int, *, ttl: WholeSeconds | None = None) -> None:
         """Add to the whole number that a key has as decimal text. A missing key counts as 0, and a lease stays.
 
@@ -320,14 +356,15 @@ class AsyncTransaction(AsyncBasicKV):
         name = as_bytes(key)
         last = self._writes.get(name, _Write(None, amount=0))
         if last.amount is None:
-            self._writes[name] = last._replace(value=_sum(name, last.value, amount))
+            self._store(name, last._replace(value=_sum(name, last.value, amount)))
         else:
-            self._writes[name] = _Write(b"", amount=int(_sum(name, None, last.amount + amount)))
+            self._store(name, _Write(b"", amount=int(_sum(name, None, last.amount + amount))))
         if ttl is not None:
             await self._compute_sums([name], None)
             if not ((write := self._writes[name]).lease or write.ttl):
-                self._writes[name] = write._replace(ttl=ttl)
+                self._store(name, write._replace(ttl=ttl))
 
+    @_awaited
     async def require(self, held: Ownership) -> None:
         """Commit only if this lock or leadership is still held then. Acquire it before, in the same keyspace.
 
@@ -341,9 +378,10 @@ class AsyncTransaction(AsyncBasicKV):
         """The value of a key that gets no `add`, or None. Unlike `get`, it asks the cluster at most once."""
         self._check_open()
         if key in self._writes:
+            self._savepoints.before_read((key,))
             return self._writes[key].value
         if key not in self._pairs:
-            self._pairs[key] = self._take_loaded(key) if key in self._loaded else await self.get(key)
+            self._pairs[key] = self._take_loaded(key) if key in self._loaded else await super().get(key)
         return None if (pair := self._pairs[key]) is None else pair.value
 
     async def _get_all(self, keys: Sequence[bytes]) -> list[KeyValue | None]:
@@ -352,7 +390,7 @@ class AsyncTransaction(AsyncBasicKV):
         values = {key: self._take_loaded(key) for key in keys if key in self._loaded}
         if rest := [key for key in keys if key not in values]:
             await to_loop()
-            values.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
+            values.update(zip(rest, await asyncio.gather(*map(super().get, rest)), strict=True))
         return [values[key] for key in keys]
 
     async def _load(self, keys: Sequence[bytes]) -> None:
@@ -408,7 +446,11 @@ class AsyncTransaction(AsyncBasicKV):
     def _set(self, key: bytes, value: bytes | None) -> None:
         """Put or delete (None) a key, without reading it."""
         self._check_open()
-        self._writes[key] = _Write(value)
+        self._store(key, _Write(value))
+
+    def _store(self, key: bytes, write: _Write) -> None:
+        self._savepoints.before_write((key,))
+        self._writes[key] = write
 
     def _without_later_writes(self) -> Self:
         """A view for reads, which count as this transaction's, but don't show what it writes from now on."""
@@ -536,7 +578,7 @@ class AsyncTransaction(AsyncBasicKV):
             if request.ignore_lease:
                 last = self._writes.get(request.key, _Write(None, keeps_lease=bool(pairs[0].lease)))
                 lease, ttl, keeps_lease = pairs[0].lease, last.ttl, last.keeps_lease
-        self._writes[request.key] = _Write(value, lease, ttl, keeps_lease=keeps_lease)
+        self._store(request.key, _Write(value, lease, ttl, keeps_lease=keeps_lease))
         return reply
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
@@ -544,6 +586,7 @@ class AsyncTransaction(AsyncBasicKV):
         query = etcd.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
         pairs = (await self._range(query, timeout)).kvs
         self._before.update({pair.key: pair for pair in pairs if pair.key not in self._writes})
+        self._savepoints.before_write([pair.key for pair in pairs])
         self._writes.update({pair.key: _Write(None) for pair in pairs})  # An interrupt leaves all or none.
         header = etcd.ResponseHeader(revision=UNCOMMITTED)
         return etcd.DeleteRangeResponse(header=header, deleted=len(pairs), prev_kvs=pairs if request.prev_kv else ())
@@ -575,12 +618,14 @@ class AsyncTransaction(AsyncBasicKV):
                 self._reads[key, b""] = None
                 if (amount := self._writes[key].amount) is not None:  # Another task may have written it meanwhile.
                     value, lease = (pairs[0].value, pairs[0].lease) if pairs else (None, 0)
-                    self._writes[key] = _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease))
+                    self._store(key, _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease)))
 
     async def _read_with_own_writes(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool) -> Any:
         if query.sort_target and not query.sort_order:
             query.sort_order = Order.ASCEND  # Otherwise the server would apply the limit before it sorts.
         written = self._written_keys(query)
+        if written:
+            self._savepoints.before_read(written)
         await self._compute_sums(written, timeout)
         own = {key: self._writes[key].value for key in written}
         if not own:

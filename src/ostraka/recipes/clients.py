@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast, overload
 
 from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
+from ostraka.client.awaited import awaited_in
 from ostraka.client.threads import BlockingWrapper, ThreadShare
 
 Arguments = ParamSpec("Arguments")
@@ -27,6 +28,16 @@ def own_transaction(client: AsyncClient, transaction: AsyncTransaction | Transac
     if not isinstance(inner, AsyncTransaction) or inner._calls.endpoints is not client._calls.endpoints:
         raise ValueError("the transaction must come from transaction() or transactional of the recipe's own client")
     return inner
+
+
+def _given_transaction(_recipe: object, kwargs: dict[str, Any]) -> AsyncTransaction | None:
+    transaction = kwargs.get("transaction")
+    inner = transaction._wrapped if isinstance(transaction, Transaction) else transaction
+    return inner if isinstance(inner, AsyncTransaction) else None
+
+
+awaited_in_transaction: Final = awaited_in(_given_transaction)
+"""A decorator for methods with the keyword `transaction`: that one commits only if the call was awaited."""
 
 
 def inner_client(client: Client | AsyncClient, recipe: object) -> AsyncClient:
@@ -53,7 +64,7 @@ def blocking_in_transaction(
 ) -> Callable[Concatenate[Any, Arguments], Result]:
     """As `threads.blocking`, but the method begins inline if it is given a blocking `transaction`."""
 
-    @wraps(method)
+    @wraps(method, updated=())  # It must not inherit the mark of a coroutine function.
     def run(self: BlockingWrapper[Any], *args: Any, **kwargs: Any) -> Any:
         share = _share_for(self, kwargs)
         execute = share.wait if share is self._thread else share.run
@@ -76,9 +87,11 @@ def for_both_clients(
 ) -> _ForBoth[Arguments, Result]:
     """Let a coroutine method block if its first argument is a client for threads."""
 
+    awaited = awaited_in_transaction(method)
+
     @wraps(method)
     def run(self: object, client: AsyncClient | Client, *args: Any, **kwargs: Any) -> Any:
-        coroutine = method(self, client, *args, **kwargs)
+        coroutine = awaited(self, client, *args, **kwargs)
         return _share_for(client, kwargs).wait(coroutine) if isinstance(client, Client) else coroutine
 
     return cast("_ForBoth[Arguments, Result]", run)

@@ -69,7 +69,7 @@ from ostraka.recipes.base import (
     require_ordinary,
     time_for_requests,
 )
-from ostraka.recipes.clients import async_client, own_transaction
+from ostraka.recipes.clients import async_client, awaited_in_transaction, own_transaction
 from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 from ostraka.recipes.user_calls import UserCall
@@ -179,6 +179,7 @@ class AsyncQueue:
         """An operation that adds an item, for a `Txn` of your own."""
         return Put(self._keys.new(in_seconds(delay)), value)
 
+    @awaited_in_transaction
     async def put(
         self, value: ValueData, *, delay: Seconds = 0.0, transaction: AsyncTransaction | Transaction | None = None
     ) -> None:
@@ -393,6 +394,7 @@ class AsyncItem(MustBeEntered):
         self._trace = b""  # The key with the span that has added the item, if there is one.
         self._taken: TakenItem | None = None
         self._transaction: AsyncTransaction | None = None  # The item is done if this transaction commits.
+        self._is_rolled_back = False  # A savepoint has discarded the removal from that transaction.
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -432,7 +434,7 @@ class AsyncItem(MustBeEntered):
             if error is None and self._is_held():
                 if self._transaction is None:
                     await once_more_if_cancelled(self.done)
-                elif self._transaction._open:
+                elif self._transaction._open and not self._is_rolled_back:
                     raise ValueError("the transaction of `done` must end before the item's block: begin it inside")
                 else:
                     error = RuntimeError("the transaction of `done` has not committed")
@@ -483,6 +485,7 @@ class AsyncItem(MustBeEntered):
         self.value, self.token, self.attempt = taken.pair.value, taken.token, failures_of(taken.pair.key) + 1
         self.lost = taken.lost
 
+    @awaited_in_transaction
     async def done(self, *operations: Operation, transaction: AsyncTransaction | Transaction | None = None) -> None:
         """Remove the item, and execute these operations in the same transaction.
 
@@ -518,7 +521,7 @@ class AsyncItem(MustBeEntered):
         # Other programs don't touch the items of a living worker, so an earlier attempt was executed.
 
     async def _done_in(self, transaction: AsyncTransaction, taken: TakenItem) -> None:
-        if transaction is self._transaction:
+        if transaction is self._transaction and not self._is_rolled_back:
             return
         try:
             if not await taken.remove_in(transaction):
@@ -527,6 +530,11 @@ class AsyncItem(MustBeEntered):
             await self._give_back(error_text(error))
             raise
         self._transaction = transaction
+        self._is_rolled_back = False
+        transaction._savepoints.on_rollback(self._note_rollback)
+
+    def _note_rollback(self) -> None:
+        self._is_rolled_back = True
 
     async def give_back(self) -> None:
         """Put the item at the end of the queue, without counting a failure. In an outage, this happens later."""
@@ -546,7 +554,7 @@ class AsyncItem(MustBeEntered):
             await asyncio.wait([in_background(taken.worker.return_item(taken, new_key, error))], timeout=REVOKE_TIMEOUT)
 
     def _is_held(self) -> bool:
-        if self._transaction is not None and self._transaction.revision:
+        if self._transaction is not None and self._transaction.revision and not self._is_rolled_back:
             self._end("it is done")
         return self._taken is not None
 

@@ -17,6 +17,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
+from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkWrite
 from ostraka.client.collections.indexes import CheckedSchema, Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
@@ -101,6 +102,9 @@ class _Selected:
     pairs: PairScan
 
 
+_awaited: Final = awaited_in(lambda collection, _: collection._transaction)
+
+
 class AsyncCollection(Generic[Row]):
     """Rows of one class, created by `AsyncClient.collection`. Each call is a transaction, except with `within`.
 
@@ -145,6 +149,7 @@ class AsyncCollection(Generic[Row]):
         bound._transaction, bound._reader = transaction, self._reader_in(transaction)
         return bound
 
+    @_awaited
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
         for encoded in self._spellings(key):
@@ -156,6 +161,7 @@ class AsyncCollection(Generic[Row]):
                 await self._indexes.check_lookup(t)
         return None
 
+    @_awaited
     async def put(self, row: Row) -> None:
         """Add a row, or replace the one with its key, except for stored fields that the class lacks.
 
@@ -168,6 +174,7 @@ class AsyncCollection(Generic[Row]):
 
         await self._change(put, [(key, replacing(None))])
 
+    @_awaited
     async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
         """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
 
@@ -189,6 +196,7 @@ class AsyncCollection(Generic[Row]):
     def _bulk_write(self) -> BulkWrite[Row]:
         return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None)
 
+    @_awaited
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
         key, replacing = self._type.encode(row)
@@ -208,6 +216,7 @@ class AsyncCollection(Generic[Row]):
         elif not await self._new_rows.try_insert(key, data):
             self._new_rows.assumed = await self._change(insert, [(key, data)])
 
+    @_awaited
     async def update(self, key: RowKey, /, **fields: Any) -> Row | None:
         """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
 
@@ -240,6 +249,7 @@ class AsyncCollection(Generic[Row]):
 
         return await self._change(update, [(spellings[0], None)])
 
+    @_awaited
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
         spellings = self._spellings(key)
@@ -263,6 +273,7 @@ class AsyncCollection(Generic[Row]):
         await self._indexes.check_lookup(t)
         return None
 
+    @_awaited
     async def delete_many(self, **selection: Unpack[Selection]) -> int:
         """Delete the rows of a `Selection`, in many small transactions. Returns their number.
 
@@ -286,12 +297,14 @@ class AsyncCollection(Generic[Row]):
 
         return BulkDelete(self._indexes, self._change, self._transaction is None, index, ranges, scan)
 
+    @_awaited
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
         names = self._in_index_order(tuple(values))
         selection = Selection(index=names, prefix=tuple(values[name] for name in names))
         return [row async for rows in self._scan_batches(selection) for row in rows]
 
+    @_awaited
     async def count(self, **selection: Unpack[Selection]) -> int:
         """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""
         index = self._index_of(selection)
@@ -315,6 +328,7 @@ class AsyncCollection(Generic[Row]):
             async for rows in self._batches(selected, pairs):
                 yield rows
 
+    @_awaited
     async def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
         """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
         if limit < 1:

@@ -1,0 +1,41 @@
+"""Calls that a transaction must see finished before it commits.
+
+A coroutine without `await` never runs. So a debit would commit without its credit, or without the check of its lock.
+
+Evidence: tests/client/transactions/test_missing_await.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+
+def awaited_in(transaction_of: Callable[[Any, dict[str, Any]], Any]) -> Callable[[Method], Method]:
+    """A decorator for coroutine methods. `transaction_of`: gets `self` and the keywords, and may return None."""
+
+    def decorate(method: Method) -> Method:
+        @wraps(method)
+        def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            coroutine = method(self, *args, **kwargs)
+            if (transaction := transaction_of(self, kwargs)) is not None:
+                transaction._expect(coroutine)
+            return coroutine
+
+        return cast(Method, as_coroutine_function(call))
+
+    return decorate
+
+
+def as_coroutine_function(function: Method) -> Method:
+    """Mark a plain function that returns a coroutine, so that frameworks and mocks await its result."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function

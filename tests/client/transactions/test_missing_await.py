@@ -1,0 +1,94 @@
+"""A transaction commits nothing if one of its calls was not awaited."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from ostraka.client import AsyncClient
+from ostraka.errors import Refused
+from ostraka.recipes import AsyncQueue, Saga
+from tests.client.both_keyspaces import ON_OSTRAKA
+from tests.client.both_keyspaces import client as client
+from tests.client.both_keyspaces import keyspace as keyspace
+
+pytestmark = [pytest.mark.medium, *ON_OSTRAKA]
+
+
+@dataclass
+class User:
+    id: int
+    name: str = ""
+
+
+async def test_each_call_must_be_awaited(client, endpoint, keyspace):
+    async with AsyncClient(endpoint, keyspace=keyspace) as other:
+        users, queue, saga = other.collection("orders", User, key="id"), AsyncQueue(other, "jobs"), Saga("trips")
+
+        @other.transactional
+        async def credit(t):
+            await t.put("credit")
+
+        await queue.put("job")
+        async with other.lock("lock") as lock, queue.take() as item:
+            for call in (
+                lambda t: t.put("credit"),
+                lambda t: t.add("credit", 1),
+                lambda t: t.delete("credit"),
+                lambda t: t.get("credit"),
+                lambda t: t.get_prefix("credit"),
+                lambda t: t.range("credit"),
+                lambda t: t.require(lock),
+                lambda t: users.within(t).get(1),
+                lambda t: users.within(t).put(User(1)),
+                lambda t: users.within(t).put_many([User(1)]),
+                lambda t: users.within(t).insert(User(1)),
+                lambda t: users.within(t).update(1, name="ann"),
+                lambda t: users.within(t).delete(1),
+                lambda t: users.within(t).delete_many(index="id", end=5),
+                lambda t: users.within(t).find(id=1),
+                lambda t: users.within(t).count(),
+                lambda t: users.within(t).page(1),
+                lambda t: queue.put("job", transaction=t),
+                lambda t: item.done(transaction=t),
+                lambda t: saga.start(other, "run", transaction=t),
+                credit,
+            ):
+                with pytest.raises(Refused, match="wrote nothing") as raised:
+                    async with other.transaction() as t:
+                        await t.put("debit")
+                        forgotten = call(t)
+                assert f"{forgotten.__name__}() has not ended: await" in str(raised.value)
+                forgotten.close()
+        assert await other.get("debit") is None
+
+
+async def test_a_function_is_refused_at_once_even_without_other_writes(client, endpoint, keyspace):
+    async with AsyncClient(endpoint, keyspace=keyspace) as other:
+        forgotten = []
+
+        @other.transactional
+        async def credit(t):
+            forgotten.append(t.put("credit"))
+
+        with pytest.raises(Refused, match=r"put\(\) has not ended"):
+            await credit()
+        [call] = forgotten
+        call.close()
+
+
+async def test_a_task_must_have_ended(client, endpoint, keyspace):
+    async with AsyncClient(endpoint, keyspace=keyspace) as other, other.lock("lock") as lock:
+        with pytest.raises(Refused, match=r"require\(\) has not ended"):
+            async with other.transaction() as t:
+                await t.put("debit")
+                running = asyncio.create_task(t.require(lock))
+                await asyncio.sleep(0)
+        await asyncio.gather(running, return_exceptions=True)
+        assert await other.get("debit") is None
+
+        async with other.transaction() as t:
+            cancelled = asyncio.create_task(t.put("cancelled"))
+            cancelled.cancel()
+            await asyncio.gather(t.put("debit"), cancelled, return_exceptions=True)
+        assert await other.get("debit") is not None

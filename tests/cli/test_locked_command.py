@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pty
 import signal
@@ -14,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.commands.data import locked_command, watchdog
+from ostraka.cli.commands.data import locked_command, locks, watchdog
 from ostraka.client import Client
+from ostraka.client.locks import AsyncQueuedKey
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("signals and child processes")]
 
@@ -119,6 +121,13 @@ def test_all_processes_of_the_command_are_killed_when_the_lock_is_lost(
     client.call("/etcdserverpb.Lease/LeaseRevoke", etcd.LeaseRevokeRequest(ID=held.lease))
     _, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 1 and "the lock is lost, so sh is terminated: " in err
+
+
+def test_a_loss_that_only_the_release_finds_fails_the_command(node: str, client: Client, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(AsyncQueuedKey, "_watch_for_loss", lambda self, revision: asyncio.Event().wait())
+    monkeypatch.setattr(locks, "hold_until_lost", lambda held, options: client.delete(held.key) and 0)
+    assert locks.lock(["--endpoints", node, "late"]) == 1
+    assert "lost before its release" in capsys.readouterr().err
 
 
 def test_the_command_is_killed_when_ostraka_lock_is_killed(node: str, fifo: str) -> None:

@@ -40,7 +40,8 @@ def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeyp
             main([command, "--endpoints", cluster.endpoints[0]])
             assert text in " ".join(capsys.readouterr().out.split())
         at_member = "--endpoints", cluster.endpoints[0]
-        assert main(["backup", "save", "saved", *at_member]) == main(["snapshot", "save", "saved.db", *at_member]) == 0
+        snapshot = ["snapshot", "save", "saved.db", "--keyspace", "default", *at_member]
+        assert main(["backup", "save", "saved", *at_member]) == main(snapshot) == 0
         restore = ["keyspace", "restore", "copy", "saved.db", *at_member]
         assert main(restore) != 0 and "without --hold-command-version" in " ".join(capsys.readouterr().err.split())
         member.kill()

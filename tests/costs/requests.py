@@ -57,7 +57,7 @@ class Data:
                     await self.rows.within(t).put(Row(number, number // 5))
                     await self.queue.put("item", transaction=t)
                     for name in QUEUES:
-                        await t.put(f"{name}/{number:04x}", "")
+                        await t.put(f"{name}/{number:04x}", "", lease=self.lease)
         await in_batches(client, [Put(f"keys/{number:04}", "newer") for number in range(size)])
 
     async def call(self, method, **fields):

@@ -10,7 +10,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, transactions
 from ostraka.client.connections.calls import Calls
-from ostraka.errors import Conflict, LeaseNotFound, NotOwner, Refused
+from ostraka.errors import Conflict, Interrupted, LeaseNotFound, NotOwner, Refused
 from tests.conftest import CONSENSUS
 from tests.timeouts import FOR_BULK_WORK
 
@@ -49,7 +49,7 @@ def test_keys_end_with_their_lease_or_ttl(client):
 
 def test_only_the_owner_of_a_lock_or_leadership_commits(client):
     for held in (client.lock("l"), client.election("e").campaign()):
-        with held:
+        with pytest.raises(Interrupted, match="lost before its release"), held:
             with client.transaction() as t:
                 t.require(held)
                 t.put("k", "in time")

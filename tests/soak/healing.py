@@ -92,7 +92,7 @@ def test_a_full_member_stops_no_writes_while_other_nodes_have_room(tmp_path, cap
             client.put("default", "v")
         dying.kill()
         operator.until(lambda nodes: nodes["d1"]["state"] == "dead" and "replicas" not in nodes["d1"])
-        operator.run(re.search(r"bucket ring --drop \w+", operator.run("doctor", code=1))[0])
+        operator.run(re.search(r"bucket ring --drop \w+", operator.run("doctor", code=1))[0] + " --yes")
         operator.until(lambda nodes: is_empty(nodes["d1"]))
 
 

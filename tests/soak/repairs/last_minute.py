@@ -80,7 +80,7 @@ def test_the_loss_of_all_disks_costs_at_most_90_seconds(nodes, application, tmp_
         load.result()
         for each in folders:
             nodes.launch(each)
-        assert run(f"backup restore --newest --timeout {DURING_FAULTS}") == 0
+        assert run(f"backup restore --newest --yes --timeout {DURING_FAULTS}") == 0
         await_ready(*folders)
         lost = acknowledged_at.keys() - application.stored()
         loss = lost_at - min(map(acknowledged_at.get, lost), default=lost_at)

@@ -18,6 +18,7 @@ from .bootstrap import BUCKET, NAME, call_concurrently
 from .life import Life, passes_readyz
 
 HAS_RETENTION = Version(ostraka.__version__) >= Version("0.8.0")  # With --release, the code may be older.
+YES_TO_RESTORE = ["--yes"] if Version(ostraka.__version__) > Version("0.12.0") else []
 FLAGS_OF_INIT = (
     "--auto-join",
     "--await-restore",
@@ -182,7 +183,7 @@ class RaftLife(Life):
 
     def restore_newest(self):
         self.start_in_any_order()
-        self.cluster.run("backup", "restore", "--newest")
+        self.cluster.run("backup", "restore", "--newest", *YES_TO_RESTORE)
 
     def restore_elsewhere(self):
         """A script starts new machines and the restore at the same time."""

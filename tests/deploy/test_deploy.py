@@ -510,26 +510,19 @@ def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:
 @pytest.mark.parametrize("setting", ["", "settings.consensus=pbft", "initialClusterState=new"])
 def test_pods_join_and_restore_by_themselves_where_they_can(setting: str) -> None:
     variables = pods("--set", f"backups.claim=shared,{setting}")[0].variables
-    assert variables["OSTRAKA_AWAIT_RESTORE"] == ("false" if setting else "true")
+    assert variables.get("OSTRAKA_AWAIT_RESTORE") == (None if setting else "true")
     assert variables.get("OSTRAKA_AUTO_RESTORE", "false") == "false"
     variables = pods("--set", f"backups.claim=shared,backups.autoRestore=true,{setting}")[0].variables
     assert variables["OSTRAKA_AUTO_JOIN"] == variables["OSTRAKA_AUTO_RESTORE"] == ("false" if setting else "true")
 
 
-@pytest.mark.parametrize(
-    ("argument", "joined", "awaits"),
-    [("--backup-dir=/mnt", "true", "false"), ("--backup-dir=/mnt", "false", "true"), ("serve", "true", "true")],
-    ids=["it has declined restores", "it had initialClusterState=new", "it had no backups"],
-)
-def test_only_a_release_that_chose_so_opens_empty_beside_backups(tmp_path, monkeypatch, argument, joined, awaits):
-    variables = [{"name": "OSTRAKA_AUTO_JOIN", "value": joined}, {"name": "OSTRAKA_AUTO_RESTORE", "value": "false"}]
-    installed = {
-        "spec": {"replicas": 3, "template": {"spec": {"containers": [{"args": [argument], "env": variables}]}}}
-    }
-    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
-    path = CHART / "templates/_upgrade.tpl"  # `lookup` needs Kubernetes.
-    path.write_text(re.sub(r"{{ lookup .* toJson }}", json.dumps(installed), path.read_text()))
-    assert pods("--set", "backups.claim=shared")[0].variables["OSTRAKA_AWAIT_RESTORE"] == awaits
+@pytest.mark.parametrize("restores", ["true", "false"])
+def test_an_installed_release_never_opens_empty_beside_backups(tmp_path, monkeypatch, restores):
+    installed = {"OSTRAKA_AUTO_JOIN": "true", "OSTRAKA_AWAIT_RESTORE": "false", "OSTRAKA_AUTO_RESTORE": restores}
+    listed = [{"name": name, "value": value} for name, value in installed.items()]
+    answer_lookups(tmp_path, monkeypatch, {"args": ["--backup-dir=/mnt"], "env": listed})
+    variables = pods("--set", "backups.claim=shared")[0].variables
+    assert (variables["OSTRAKA_AWAIT_RESTORE"], variables["OSTRAKA_AUTO_RESTORE"]) == ("true", restores)
 
 
 @pytest.mark.parametrize(

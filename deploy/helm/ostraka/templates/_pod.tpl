@@ -136,7 +136,6 @@ spec:
         {{- $isAutomatic := and (ne .Values.initialClusterState "new") (ne (toString (.Values.settings).consensus) "pbft") }}
         - name: OSTRAKA_AUTO_JOIN
           value: {{ quote $isAutomatic }}
-        {{- /* Pods ask before they restore. A release that has backups keeps its behaviour, if that was a choice. */}}
         {{- $hadBackups := false }}
         {{- $installed := dict }}
         {{- range include "ostraka.installed" . | fromJson | dig "spec" "template" "spec" "containers" list }}
@@ -163,10 +162,11 @@ spec:
         - name: OSTRAKA_DEFAULT_KEEP_HISTORY
           value: 24h
         {{- end }}
-        {{- $hadChoice := and $hadBackups (ne (toString $installed.OSTRAKA_AUTO_JOIN) "false") }}
-        {{- $awaits := or (not $hadChoice) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
+        {{- if or $isAutomatic (include "ostraka.initSecret" .) }}{{/* Otherwise the server's default decides. */}}
         - name: OSTRAKA_AWAIT_RESTORE
-          value: {{ and $isAutomatic $awaits | quote }}
+          value: {{ quote $isAutomatic }}
+        {{- end }}
+        {{- /* Pods ask before they restore, unless the release is installed otherwise. */}}
         {{- $restores := kindIs "bool" $backups.autoRestore | ternary (toString $backups.autoRestore) $installed.OSTRAKA_AUTO_RESTORE }}
         {{- if or $restores (not $isAutomatic) }}{{/* Otherwise the settings of `ostraka init` decide. */}}
         - name: OSTRAKA_AUTO_RESTORE

@@ -15,6 +15,7 @@ x-environment: &environment
   OSTRAKA_LISTEN_PEER_URLS: http://0.0.0.0:2380
   OSTRAKA_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   OSTRAKA_INITIAL_CLUSTER_TOKEN: compose
+  OSTRAKA_AUTO_JOIN: "true"  # A member without its volume gets the data from the others, or waits for them.
 
 services:
   n1:

@@ -117,7 +117,7 @@ def test_a_file_that_needs_room_is_measured_and_then_saved(cluster, monkeypatch)
     until(lambda: settled(cluster))
     assert list(attempts.values()) == [2, 2, 2]
     member.lose_disk()
-    cluster.start()
+    member.start()
     cluster.run("backup", "restore", cluster.place)
     check_data(lambda command: cluster.run(*command.split()))
 

@@ -337,9 +337,8 @@ def test_the_socket_options_of_k3s_cause_one_warning(tmp_path):
 
 
 @pytest.mark.parametrize("word", ["stdout", "stderr", "false", "True", "OFF"])
-def test_an_audit_log_with_an_unlikely_file_name_causes_a_warning(tmp_path, word):
-    for config, [warning] in each_source(tmp_path, "audit-log", word):
-        assert config.audit_log == Path(word) and f"names the file {Path.cwd() / word}" in warning
+def test_an_audit_log_with_an_unlikely_file_name_is_an_error(word):
+    assert f"names the file {Path.cwd() / word}" in error("--audit-log", word)
     assert configure([f"--audit-log=./{word}"], {})[1] == []
 
 

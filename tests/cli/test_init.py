@@ -181,10 +181,10 @@ def test_a_move_to_the_ports_of_another_node_warns_and_can_be_taken_back(target,
     assert contents("n[12]/ostraka.yaml") == before
 
 
-@pytest.mark.parametrize("place", ["backups", "/backups", "${config-dir}/b", "s3://bucket/b"])
-def test_backups_that_depend_on_the_working_directory_cause_a_warning(place, capsys):
-    assert main(["init", "db1", "--dir=other", f"--backup-dir={place}"]) == 0
-    assert ("is relative" in capsys.readouterr().err) == (place == "backups")
+@pytest.mark.parametrize("place", ["backups", "/backups ", "/backups", "${config-dir}/b", "s3://bucket/b"])
+def test_backups_must_not_depend_on_the_working_directory_or_on_blanks(place):
+    is_valid = place not in ("backups", "/backups ")
+    assert (main(["init", "db1", "--dir=other", f"--backup-dir={place}"]) == 0) == is_valid == Path("other").exists()
 
 
 def test_a_user_with_a_folder_is_not_added_again(capsys):
@@ -252,7 +252,7 @@ def test_a_wrong_host_is_refused(wrong, capsys):
     assert "write db1" in capsys.readouterr().err
 
 
-def test_a_given_file_ignores_variables_and_yields_to_options(monkeypatch):
+def test_a_given_file_ignores_variables_and_yields_to_options(monkeypatch, ostraka_environment):
     monkeypatch.setenv("OSTRAKA_USER", "of:another cluster")
     options = command_parser("get", "").parse_args(["--config", ADMIN, "--cacert", "own.crt"])
     assert (options.user, options.cacert, len(options.endpoints)) == (None, "own.crt", 3)

@@ -2,6 +2,8 @@
 
 import os
 import shlex
+import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,9 @@ import pytest
 import ostraka
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
+from ostraka.cli.serve.flags import KINDS
+from ostraka.client.environment import defaults
+from ostraka.errors import ConfigurationError
 
 
 @pytest.fixture(autouse=True)
@@ -51,8 +56,8 @@ def test_other_addresses_mean_nothing_to_a_server(address):
 @pytest.mark.parametrize(
     ("flags", "variables", "prepare", "kept", "reason"),
     [
-        ("--data-dir own", {}, str, "own", "--data-dir says so"),
-        ("", {"ETCD_DATA_DIR": "own"}, str, "own", "ETCD_DATA_DIR says so"),
+        ("--data-dir own", {}, lambda: create("own"), "own", "it has data there"),
+        ("--name b", {"ETCD_DATA_DIR": "own"}, str, "own", "the member 'default'"),
         ("", {}, lambda: create("default.ostraka"), "default.ostraka", "it has data there"),
         ("--name b", {}, str, "b.ostraka", "the member 'default'"),
         ("", {}, lambda: create("shop", name="a"), "default.ostraka", "the member 'a'"),
@@ -66,6 +71,15 @@ def test_another_member_keeps_its_directory_and_warns(flags, variables, prepare,
     assert f"names {Path('shop').absolute()}, but this server uses {Path(kept).absolute()}" in warning
 
 
+@pytest.mark.parametrize(("flags", "with_data"), [("--data-dir own", []), ("", ["default.ostraka"])])
+def test_a_server_does_not_serve_a_second_database_beside_the_exported_one(flags, with_data):
+    for directory in ("shop", *with_data):
+        create(directory)
+    with pytest.raises(ConfigurationError, match="give the former as --data-dir"):
+        served(flags)
+    assert served("--data-dir shop")[0] == "shop"
+
+
 def connect():
     ostraka.connect().close()
 
@@ -74,40 +88,80 @@ def put():
     assert main(["put", "key", "value"]) == 0
 
 
-@pytest.mark.parametrize("use", [connect, put])
-def test_a_directory_that_overrides_a_clients_file_gets_a_warning(use, monkeypatch, caplog):
-    Path("client.yaml").write_text("endpoints: https://127.0.0.1:1")
+def use_file(monkeypatch, text):
+    Path("client.yaml").write_text(text)
     monkeypatch.setenv("OSTRAKA_CLIENT_CONFIG", os.path.abspath("client.yaml"))
-    use()
-    assert f"names {Path('shop').absolute()}, but " in caplog.text
-    assert "names 127.0.0.1:1. The former is in use" in caplog.text
+
+
+def assert_refused(message, capsys):
+    with pytest.raises(ConfigurationError, match=message):
+        connect()
+    with pytest.raises(SystemExit) as ended:
+        sys.exit(main(["put", "key", "other"]))
+    assert ended.value.code and message in capsys.readouterr().err
+
+
+def stored():
+    with ostraka.connect("./shop") as client:
+        return client.get("key").value
+
+
+@pytest.mark.parametrize("address", ["https://127.0.0.1:1\ncacert: ca.crt", "${config-dir}/other"])
+def test_a_directory_beside_the_file_of_another_database_is_an_error(address, monkeypatch, capsys):
+    put()
+    use_file(monkeypatch, f"endpoints: {address}")
+    assert_refused("unset OSTRAKA_ENDPOINTS", capsys)
+    assert stored() == b"value"
+
+
+def test_a_directory_in_a_file_must_not_depend_on_the_working_directory(monkeypatch, capsys):
+    monkeypatch.delenv("OSTRAKA_ENDPOINTS")
+    use_file(monkeypatch, "endpoints: ${config-dir}/shop")
+    put()
+    use_file(monkeypatch, "endpoints: ./shop")
+    assert_refused("depends on the working directory", capsys)
+    assert stored() == b"value"
 
 
 @pytest.mark.parametrize(
-    ("exported", "arguments", "warns"),
+    ("exported", "more", "is_allowed"),
     [
-        ("127.0.0.1:3", {}, True),
-        ("127.0.0.1:2", {}, False),
-        ("127.0.0.1:3", {"config": "client.yaml"}, False),
-        ("127.0.0.1:3", {"address": "127.0.0.1:4"}, False),
+        ("127.0.0.1:3", "", False),
+        ("127.0.0.1:2", "", True),
+        ("127.0.0.1:3", "cacert: ca.crt", True),
+        ("http://127.0.0.1:3", "cacert: ca.crt", False),
     ],
 )
-def test_endpoints_get_that_warning_only_if_they_replace_all_of_the_file(
-    exported, arguments, warns, monkeypatch, caplog
-):
-    Path("client.yaml").write_text("endpoints: [https://127.0.0.1:1, https://127.0.0.1:2]")
-    monkeypatch.setenv("OSTRAKA_CLIENT_CONFIG", os.path.abspath("client.yaml"))
+def test_exported_endpoints_must_lead_to_the_cluster_of_the_file(exported, more, is_allowed, monkeypatch):
+    use_file(monkeypatch, f"endpoints: [https://127.0.0.1:1, https://127.0.0.1:2]\n{more}")
     monkeypatch.setenv("OSTRAKA_ENDPOINTS", exported)
-    for _ in range(2):
-        ostraka.connect(**arguments).close()
-    assert caplog.text.count("is in use") == warns
+    with nullcontext() if is_allowed else pytest.raises(ConfigurationError, match="unset"):
+        assert defaults()["endpoints"] == exported
+    assert defaults("client.yaml")["endpoints"].startswith("https://127.0.0.1:1")
 
 
-def test_a_command_with_its_own_address_gets_no_such_warning(monkeypatch, caplog):
-    Path("client.yaml").write_text("endpoints: https://127.0.0.1:1")
-    monkeypatch.setenv("OSTRAKA_CLIENT_CONFIG", os.path.abspath("client.yaml"))
-    assert main(["put", "key", "value", "--endpoints", "./other"]) == 0
-    assert "is in use" not in caplog.text
+def test_a_command_with_its_own_address_needs_no_agreement(monkeypatch):
+    use_file(monkeypatch, "endpoints: https://127.0.0.1:1")
+    assert main(["put", "key", "value", "--endpoints", "./shop"]) == 0
+    assert stored() == b"value"
+
+
+@pytest.mark.parametrize("name", ["ENDPOINT", "CLIENTCONFIG", "CA_CERT", "PASSWD", "MEMBER_KEY"])
+def test_a_misspelt_variable_stops_programs_and_commands(name, monkeypatch, capsys):
+    put()
+    if name == "ENDPOINT":
+        monkeypatch.delenv("OSTRAKA_ENDPOINTS")
+    monkeypatch.setenv(f"OSTRAKA_{name}", "./shop")
+    assert_refused(f"OSTRAKA_{name} is no setting", capsys)
+    assert stored() == b"value"
+
+
+def test_variables_of_servers_of_kubernetes_and_of_the_program_stop_no_client(monkeypatch):
+    of_services = ["PORT", "SERVICE_HOST", "PORT_2379_TCP", "ENDPOINTS_PORT", "CLIENT_CONFIG_PORT"]
+    for name in [*KINDS, *of_services, "ENDPOINT", "FROM_PASSWORD", "LOCK_KEY", "VERSION"]:
+        monkeypatch.setenv("OSTRAKA_" + name.upper().replace("-", "_"), "x")
+    put()
+    assert stored() == b"value"
 
 
 @pytest.mark.medium

@@ -92,11 +92,6 @@ def test_the_variables_of_a_container_replace_the_urls_of_the_image(prefix: str)
     assert config.listen_client_urls == config.advertise_client_urls == ("https://127.0.0.1:1",) and not warnings
 
 
-def test_a_data_directory_that_a_variable_overrides_causes_a_warning() -> None:
-    _, warnings = configure([], {"OSTRAKA_DATA_DIR": "/data/member", "ETCD_DATA_DIR": "/var/lib/etcd"})
-    assert warnings == ["OSTRAKA_DATA_DIR is '/data/member', and overrides ETCD_DATA_DIR, which is '/var/lib/etcd'"]
-
-
 @pytest.mark.parametrize("source", ["ETCD_DATA_DIR", "ETCD_CONFIG_FILE", "OSTRAKA_DATA_DIR"])
 def test_data_is_where_the_user_put_it_unless_an_earlier_image_has_overridden_that(source: str, tmp_path: Path) -> None:
     own, default, file = tmp_path / "own", tmp_path / "default", tmp_path / "file"
@@ -128,7 +123,7 @@ def test_the_data_of_an_earlier_image_is_found_and_moved_as_the_doctor_says(tmp_
     own, default, log = tmp_path / "own", tmp_path / "default", tmp_path / "log"
     variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(default), "ETCD_DATA_DIR": str(own)}
     script, installed = image_instructions("COPY")[-1].split()
-    with isolated([str(ROOT / script)], variables | {"OSTRAKA_DATA_DIR": str(default)}, log) as member:
+    with isolated([str(ROOT / script)], variables | {"ETCD_DATA_DIR": str(default)}, log) as member:
         beside(member, "put", "key", "value")
     with isolated([image_command()[0], installed], variables, log) as member:
         until(lambda: f"copy all files of {default} into {own}" in beside(member, "nodes"), "there is a finding")

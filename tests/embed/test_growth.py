@@ -5,12 +5,15 @@ import json
 import logging
 import os
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
 from ostraka import Node
+from ostraka.cli.__main__ import main
 
 pytestmark = pytest.mark.medium
 
@@ -103,3 +106,36 @@ def test_auto_restore_finds_only_the_backups_of_its_own_directory(tmp_path):
     shutil.rmtree("default.ostraka")
     assert asyncio.run(keys(data_dir="staging")) == 0
     assert asyncio.run(keys()) == 1
+
+
+@pytest.mark.parametrize("peers", [[], PEERS], ids=["alone", "three"])
+def test_nodes_with_backups_wait_for_a_restore_after_the_loss_of_their_directories(tmp_path, peers):
+    names = [peer.partition("=")[0] for peer in peers] or ["default"]
+
+    async def run(use):
+        async with AsyncExitStack() as stack:
+            backups = {"directory": str(tmp_path / "saved"), "interval": "10s"}
+            nodes = [Node(name=name, peers=peers, data_dir=f"new/{name}", backups=backups) for name in names]
+            for node in nodes:
+                await stack.enter_async_context(node)
+            return await use(nodes[0].client())
+
+    async def put(client):
+        await client.put("seat", "bob")
+        await asyncio.sleep(30)
+
+    async def get(client):
+        await asyncio.sleep(30)
+        return (await client.get("seat")).value
+
+    asyncio.run(run(put))
+    shutil.rmtree("new")
+    with ThreadPoolExecutor() as pool:
+        restore = pool.submit(restore_newest, os.path.abspath("new/default"))
+        assert asyncio.run(asyncio.wait_for(run(get), 60)) == b"bob"
+        assert restore.result() == 0
+
+
+def restore_newest(directory):
+    time.sleep(2)
+    return main(["backup", "restore", "--newest", f"--endpoints={directory}"])

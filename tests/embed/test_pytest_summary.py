@@ -153,7 +153,7 @@ def test_a_server_of_the_exported_directory_is_found(directory, is_found, tmp_pa
     monkeypatch.setenv(TEST_VARIABLE, str(tmp_path / "temporary"))
     exported = ExportedDatabases(tmp_path / f"temporary{NOTES_SUFFIX}", tmp_path)
     exported.read_environment()
-    configure(["--data-dir", directory] if directory else [], {"OSTRAKA_ENDPOINTS": "./real"})
+    configure(["--data-dir", directory, "--name=b"] if directory else [], {"OSTRAKA_ENDPOINTS": "./real"})
     assert bool(exported.uses()) == is_found
 
 

@@ -138,8 +138,8 @@ class Parser(argparse.ArgumentParser):
     def _complete(self, parse: Callable[[], argparse.Namespace]) -> argparse.Namespace:
         """Parse the arguments, add those of the client's file, and check the common options."""
         options = parse()
+        use_config_file(self, options.config, getattr(options, "has_address", False))
         if options.config or os.environ.get(CONFIG_VARIABLE):
-            use_config_file(self, options.config, has_address=not _is_exported(options.endpoints))
             options = parse()
         note_address(options.endpoints)
         options.directory = None
@@ -196,20 +196,21 @@ class Parser(argparse.ArgumentParser):
         super().error(message)
 
 
-def _is_exported(address: Path | list[str]) -> bool:
-    """True if `OSTRAKA_ENDPOINTS` has this address."""
-    try:
-        return address == parse_address(os.environ.get(ENDPOINTS_VARIABLE, ""))
-    except ValueError:
-        return False
+class _OwnAddress(argparse.Action):
+    """Stores `--endpoints`, and notes that the address does not come from the environment."""
+
+    def __call__(self, parser: Any, namespace: argparse.Namespace, values: Any, option_string: Any = None) -> None:
+        namespace.endpoints, namespace.has_address = values, True
 
 
 def use_config_file(parser: argparse.ArgumentParser, file: str | None, has_address: bool = False) -> None:
-    """Make the settings in a client's file the defaults of the options. Exits if the file can't be used."""
+    """Make the settings in a client's file the defaults of the options. Exits if it or a variable can't be used."""
     try:
-        parser.set_defaults(**defaults(file, has_address))
+        settings = defaults(file, has_address)
     except ConfigurationError as error:
         parser.exit(print_error(error))
+    if file or os.environ.get(CONFIG_VARIABLE):
+        parser.set_defaults(**settings)
 
 
 def command_parser(name: str, description: str, key_options: Sequence[str] = KEY_OPTIONS) -> argparse.ArgumentParser:
@@ -222,6 +223,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
     escaped = _without_login(default).replace("%", "%%")  # argparse formats the help text with %.
     parser.add_argument(
         "--endpoints",
+        action=_OwnAddress,
         type=database_address,
         default=default,
         help=f"comma-separated host:port or unix://path of the members, or a data directory as ./PATH or /PATH; "

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import os
-from functools import cache
 from pathlib import Path
 from typing import Final
 
 from ostraka.client.address import parse_address
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR
+from ostraka.model.variables import intended_name
 from ostraka.text import decode_yaml, read_text
 
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:2379"
@@ -29,13 +28,12 @@ VARIABLES: Final = {
 }
 """The environment variable of each option. A password in a variable is not visible in the list of processes."""
 
-_FILE_KEYS: Final = {variable.removeprefix("OSTRAKA_").lower(): name for name, variable in VARIABLES.items()}
+_PREFIX: Final = "OSTRAKA_"
+_FILE_KEYS: Final = {variable.removeprefix(_PREFIX).lower(): name for name, variable in VARIABLES.items()}
 
 File = str | os.PathLike[str] | None
 Defaults = dict[str, str | None]
 """A value for each option in `VARIABLES`."""
-
-log = logging.getLogger("ostraka.client")
 
 
 def option(name: str) -> str | None:
@@ -47,28 +45,47 @@ def defaults(config: File = None, has_address: bool = False) -> Defaults:
     """The options in this file. Without it, those in the variables, or else in the file that a variable names.
 
     A file that is given may be for another cluster, which must not get the variables' password.
-    `has_address`: the caller has its own address, so it needs no warning if the variables name two.
+    `has_address`: the caller has its own address, so the variables need not agree on one.
     Raises ConfigurationError.
     """
+    if not config:
+        _refuse_misspelt_variables(has_address)
     path = config or os.environ.get(CONFIG_VARIABLE)
     in_file = _read_file(Path(path)) if path else {}
     settings = {name: (None if config else option(name)) or in_file.get(name) or None for name in VARIABLES}
-    if not config and not has_address and option("endpoints") and in_file.get("endpoints"):
-        _warn_of_two_addresses(settings["endpoints"], str(path), in_file["endpoints"])
+    if not config and not has_address and (exported := option("endpoints")) and in_file.get("endpoints"):
+        _refuse_two_databases(exported, str(path), in_file["endpoints"], has_ca=bool(settings["cacert"]))
     return settings | {"endpoints": settings["endpoints"] or DEFAULT_ENDPOINTS}
 
 
-@cache
-def _warn_of_two_addresses(exported: str, path: str, in_file: str) -> None:
-    """Warn once if the variable and the default file name different databases."""
+def _refuse_misspelt_variables(has_address: bool) -> None:
+    """A variable may be the program's own, if the one that it resembles is set, too."""
+    known = [variable.removeprefix(_PREFIX) for variable in (*VARIABLES.values(), CONFIG_VARIABLE)]
+    for variable in sorted(os.environ):
+        name = variable.removeprefix(_PREFIX)
+        if name == variable or name in known or not os.environ[variable]:
+            continue
+        intended = _PREFIX + intended_name(name, known)
+        if (
+            intended != _PREFIX
+            and not os.environ.get(intended)
+            and not (has_address and intended == ENDPOINTS_VARIABLE)
+        ):
+            raise ConfigurationError(f"{variable} is no setting: remove it, or name it {intended}")
+
+
+def _refuse_two_databases(exported: str, path: str, in_file: str, has_ca: bool) -> None:
+    """The variable may choose members of the file's cluster, or another way to it, such as a tunnel."""
     try:
         used, ignored = _endpoints(exported), _endpoints(in_file)
     except ValueError:  # The text may contain a password.
         return
-    if set(used).isdisjoint(ignored):  # Otherwise the variable chooses some members of the file's cluster.
-        log.warning(
-            "%s names %s, but %s in %s names %s. The former is in use: for the latter, run `unset %s`",
-            *(ENDPOINTS_VARIABLE, ",".join(used), path, CONFIG_VARIABLE, ",".join(ignored), ENDPOINTS_VARIABLE),
+    has_directory = any(isinstance(parse_address(address), Path) for address in (exported, in_file))
+    is_verified = has_ca and not has_directory and "http://" not in exported  # Another cluster fails the handshake.
+    if set(used).isdisjoint(ignored) and not is_verified:
+        raise ConfigurationError(
+            f"{ENDPOINTS_VARIABLE} names {','.join(used)}, but {path} in {CONFIG_VARIABLE} names {','.join(ignored)}: "
+            f"run `unset {ENDPOINTS_VARIABLE}` for the latter, or `unset {CONFIG_VARIABLE}` for the former"
         )
 
 
@@ -96,6 +113,10 @@ def _read_file(path: Path) -> dict[str, str]:
         if key.lower() not in _FILE_KEYS or not all(isinstance(part, str) for part in parts):
             raise ConfigurationError(f"{path}: {key!r} is no valid setting of a client: {advice}")
         settings[_FILE_KEYS[key.lower()]] = ",".join(parts).replace(CONFIG_DIR, str(path.parent.absolute()))
+    if (address := settings.get("endpoints", "").strip()).startswith(("./", "../", ".\\", "..\\")):
+        raise ConfigurationError(
+            f"{path}: endpoints is {address!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"
+        )
     return settings
 
 

@@ -27,6 +27,11 @@ def s3_encryption(environment: Mapping[str, str]) -> dict[str, str]:
     return {"ServerSideEncryption": match[1] or text} | ({"SSEKMSKeyId": match[2]} if match[2] else {})
 
 
+def without_blanks(text: str) -> str:
+    """The text without white space and invisible characters at its ends."""
+    return re.sub(r"^[\s\u200b\ufeff]+|[\s\u200b\ufeff]+$", "", text)
+
+
 def is_url(given: str) -> bool:
     return _URL.match(given) is not None
 

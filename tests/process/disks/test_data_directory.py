@@ -120,7 +120,7 @@ def test_a_member_that_lost_its_disk_is_refused(start: Start) -> None:
     assert REFUSED in said and "remove the member and add it anew" in said and "ready to serve" not in said, said
     until(lambda: leader_of(others) is not None, "the others go on", cluster)
     put_until_acknowledged([node.endpoint for node in others], b"c", b"d")
-    shutil.rmtree(lost.data)
+    shutil.rmtree(lost.data, ignore_errors=True)  # It is created only if no other member has answered in time.
     kept.rename(lost.data)
     cluster.launch(lost)
     cluster.await_ready()

@@ -208,12 +208,10 @@ def test_other_writers_of_an_output_overwrite_no_line(opened, path):
     assert path.read_bytes() == b"one\nother\n"
 
 
-def test_any_other_socket_is_reported_and_does_not_prevent_the_start(opened):
-    """Released nodes start with such a path, so an upgrade must not stop them."""
+def test_any_other_socket_prevents_the_start(opened):
     reader, writer = socket.socketpair()
-    with reader, writer:
-        write(file := opened(Path(f"/dev/fd/{writer.fileno()}")), b"lost")
-        assert (file.dropped, file.error.strerror) == (1, "it is a socket")
+    with reader, writer, pytest.raises(ConfigurationError, match="it is a socket"):
+        opened(Path(f"/dev/fd/{writer.fileno()}"))
 
 
 def test_the_lines_of_one_write_may_exceed_the_queue(opened, path, monkeypatch):

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from typing import Any, Final
 
 from ostraka.api import etcd
@@ -43,7 +43,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
-from ostraka.model.paths import CONFIG_DIR, parse_s3_url
+from ostraka.model.paths import CONFIG_DIR, parse_s3_url, without_blanks
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.membership import members_file
 from ostraka.text import printable
@@ -207,11 +207,12 @@ def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
 
 def _check_backup_dir(text: str) -> None:
     parse_s3_url(text, "--backup-dir")  # No member would start with an invalid URL.
-    if "://" not in text and not text.startswith(("/", CONFIG_DIR)):
-        print(
-            f"warning: --backup-dir {text} is relative, so a member that starts in another working directory finds no "
-            f"backup to restore: write an absolute path into each {NODE_FILE}, and into {ADMIN}/{MEMBERS_FILE}",
-            file=sys.stderr,
+    if text != without_blanks(text):
+        raise ConfigurationError(f"--backup-dir is {text!r}: remove the blanks around it")
+    if "://" not in text and not text.startswith(("/", CONFIG_DIR)) and not PureWindowsPath(text).is_absolute():
+        raise ConfigurationError(
+            f"--backup-dir {text} is relative, and the members run elsewhere: begin it with /, or with '{CONFIG_DIR}' "
+            "for each member's folder"
         )
 
 

@@ -19,6 +19,7 @@ from ostraka.cli.serve.auth_token import read_auth_token
 from ostraka.cli.serve.exported import with_exported_directory
 from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, usage
 from ostraka.cli.serve.log_rotation import read_log_rotation
+from ostraka.cli.serve.places import check_places
 from ostraka.cli.serve.settings import DEFAULT_PREFIX, FALSE, TRUE, Setting, duration, normal, number, read_settings
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
@@ -107,6 +108,7 @@ def _find_data(
     if default := environment.get(f"{DEFAULT_PREFIX}DATA_DIR"):
         config = _with_earlier_data(config, settings, default)
         _refuse_nested_data(config, config.data_dir / Path(default).name)
+    check_places(config, settings, warnings)
     return with_exported_directory(config, settings, environment, warnings)
 
 
@@ -140,7 +142,7 @@ def _with_earlier_data(config: ServerConfig, settings: Mapping[str, Setting], de
         problem = f"one of them can't be read: {error}"
     raise ConfigurationError(
         f"{settings['data-dir'].source} is {config.data_dir}, but images up to 0.5.0 have used {default}, and "
-        f"{problem}: name the one with the present data in OSTRAKA_DATA_DIR; nothing was changed"
+        f"{problem}: name the one with the present data in --data-dir; nothing was changed"
     )
 
 
@@ -160,7 +162,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         config_file=Path(text["config-file"]).absolute() if text.get("config-file") else None,
         rejoin_id=text.get("rejoin-id", ""),
         auto_join=text.get("auto-join") in TRUE,
-        await_restore=text.get("await-restore") in TRUE,
+        await_restore=text["await-restore"] in TRUE if "await-restore" in text else None,
         auto_restore=text.get("auto-restore") in TRUE,
         holds_version=text.get("hold-command-version") in TRUE,
         zone=text.get("zone", ""),
@@ -179,7 +181,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     if slow_call_time := _duration(settings, names, 0):  # As in etcd, 0 means the default.
         config = msgspec.structs.replace(config, slow_call_time=slow_call_time)
     _add_warnings(config, text, warnings)
-    _add_log_warnings(config, settings, warnings)
+    _check_logs(config, settings, warnings)
     return config
 
 
@@ -288,12 +290,12 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
         warnings.append("--backup-keep alone counts hourly backups: to save each minute, add --backup-interval 1m")
 
 
-def _add_log_warnings(config: ServerConfig, settings: Mapping[str, Setting], warnings: list[str]) -> None:
+def _check_logs(config: ServerConfig, settings: Mapping[str, Setting], warnings: list[str]) -> None:
     if config.log_rotation is not None and all(output in logs.STREAMS for output in config.log_outputs):
         warnings.append("--enable-log-rotation has no effect, because --log-outputs names no file")
-    text, source = settings.get("audit-log", Setting("", ""))
+    text, source = settings.get("audit-log", Setting("", ""))[:2]
     if text.lower() in UNLIKELY_FILE_NAMES:
-        warnings.append(
+        raise ConfigurationError(
             f'{source} names the file {Path(text).absolute()}: give "-" for the standard output, remove the setting '
             f"for no audit log, or give ./{text} to keep this file"
         )
@@ -304,7 +306,7 @@ def _check_support(settings: Mapping[str, Setting], warnings: list[str]) -> None
     for gate in sorted(_gates(settings) - GATES.keys()):
         warnings.append(f"{gate} in {settings['feature-gates'].source} has no effect in this server and is ignored")
     for name in sorted(settings):
-        text, source = settings[name]
+        text, source = settings[name][:2]
         default, harm = UNSUPPORTED.get(name) or (IGNORED.get(name), "")
         if default is None or text == "" or normal(name, text) in [normal(name, value) for value in default.split("|")]:
             continue

@@ -5,6 +5,7 @@ All scalars are read as text, and the type of each flag decides about their mean
 
 from __future__ import annotations
 
+import os
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ import yaml
 from ostraka.cli.serve.flags import KINDS, Kind
 from ostraka.cli.serve.settings import Setting, suggestion
 from ostraka.errors import ConfigurationError
-from ostraka.model.paths import CONFIG_DIR
+from ostraka.model.paths import CONFIG_DIR, is_url, without_blanks
 from ostraka.text import decode_yaml, read_text
 
 SECTIONS = {
@@ -78,7 +79,19 @@ def _add(settings: dict[str, Setting], name: str, node: Any, path: str) -> None:
     text = ",".join(part.value for part in parts).replace(CONFIG_DIR, str(Path(path).parent.absolute()))
     if not text and name not in FREE_TEXTS:
         return
-    settings[name] = Setting(_as_flag(KINDS[name], text), f"{path}: {name}")
+    if name == "backup-dir":
+        text = _backup_place(text, Path(path).parent.absolute())
+    settings[name] = Setting(_as_flag(KINDS[name], text), f"{path}: {name}", is_in_file=True)
+
+
+def _backup_place(text: str, folder: Path) -> str:
+    """A relative path begins at the file's folder, since `ostraka init` has written such paths.
+
+    Up to 0.12.0, it began at the working directory. Backups that are there stay in use.
+    """
+    if is_url(text) or "://" in text or text.startswith("~") or text != without_blanks(text) or os.path.isabs(text):
+        return text
+    return os.path.abspath(text) if os.path.isdir(text) else str(folder / text)
 
 
 def _as_flag(kind: Kind, text: str) -> str:

@@ -2,7 +2,7 @@
 
 The programs and commands of that shell use the directory, so a server elsewhere would be a second database. It serves
 the directory, unless its settings or its data say that it is another member. It warns in both cases, since the
-next start may have another export.
+next start may have another export. If only its directory differs, it neither creates nor serves a second database.
 
 Design:   docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 Evidence: tests/cli/test_one_address.py.
@@ -18,8 +18,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ostraka.address_notes import note_address
+from ostraka.cli.serve.places import has_data
 from ostraka.cli.serve.settings import Setting
-from ostraka.errors import StorageError
+from ostraka.errors import ConfigurationError, StorageError
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport.urls import DIRECTORY_PREFIXES
 
@@ -27,7 +28,7 @@ from ostraka.transport.urls import DIRECTORY_PREFIXES
 def with_exported_directory(
     config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str], warnings: list[str]
 ) -> ServerConfig:
-    """The configuration with the exported directory, if the server should use it. It may add a warning."""
+    """The configuration with the exported directory, if the server should use it. Raises ConfigurationError."""
     exported = _exported_directory(environment.get("OSTRAKA_ENDPOINTS", ""))
     if exported is None:
         return config
@@ -35,7 +36,7 @@ def with_exported_directory(
         note_address(exported)
         return config
     try:
-        rejection = _rejection_reason(config, settings.get("data-dir"), exported)
+        rejection = _rejection_reason(config, exported) or _own_directory(config, settings.get("data-dir"), exported)
     except (OSError, StorageError) as error:
         rejection = f"one of them can't be read: {error}"
     if not rejection:
@@ -65,21 +66,29 @@ def _exported_directory(address: str) -> Path | None:
     return parsed if isinstance(parsed, Path) else None
 
 
-def _rejection_reason(config: ServerConfig, own: Setting | None, exported: Path) -> str:
-    """The reason why the server keeps its own directory; "" if there is none. Raises OSError, StorageError."""
+def _own_directory(config: ServerConfig, own: Setting | None, exported: Path) -> str:
+    """The reason why a server that could use either directory keeps its own; "" if there is none. Raises OSError."""
+    if has_data(config, config.data_dir):
+        if not has_data(config, exported):
+            return "it has data there"
+    elif own is None or not own.text:
+        return ""
+    raise ConfigurationError(
+        f"OSTRAKA_ENDPOINTS names {exported}, but this server would use {config.data_dir.absolute()}, and its backups "
+        "would lack the programs' data: give the former as --data-dir, or run `unset OSTRAKA_ENDPOINTS`"
+    )
+
+
+def _rejection_reason(config: ServerConfig, exported: Path) -> str:
+    """The reason why the directory is not for this server; "" if there is none. Raises OSError, StorageError."""
     # Wrong settings are reported without loading the server.
-    from ostraka.server.process.membership.bootstrap import is_new
     from ostraka.server.process.shared_directory import other_files
     from ostraka.storage.birth_record import read_birth
     from ostraka.storage.log.log_directory import DirectoryFiles
 
     if config.is_data_node:
         return "it is a data node"
-    if own is not None and own.text:
-        return f"{own.source} says so"
-    if not is_new(config):
-        return "it has data there"
-    if not is_new(replace(config, data_dir=exported)):
+    if has_data(config, exported):
         name = read_birth(DirectoryFiles(exported)).name
     elif other_files(exported):
         return "the former has other files than a database"

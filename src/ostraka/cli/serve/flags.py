@@ -139,9 +139,10 @@ _STORAGE = (
     Flag(
         "await-restore",
         B,
-        "false",
+        "true",
         "If all members start without data, and --backup-dir has backups, serve no client until an operator restores\n"
-        "      one, or starts empty. Give it to all members. --initial-cluster-state new then means auto.",
+        "      one, or starts empty. --auto-restore replaces this default. If you give the flag yourself,\n"
+        "      --initial-cluster-state new means auto even without backups.",
     ),
     Flag(
         "auto-restore",

@@ -15,7 +15,7 @@ from ostraka.server.process.config import LogRotation
 
 def read_log_rotation(settings: Mapping[str, Setting], warnings: list[str]) -> LogRotation | None:
     """The limits of the log's files; None without rotation. It may add a warning. Raises ConfigurationError."""
-    text, source = settings.get("log-rotation-config-json", Setting("", ""))
+    text, source = settings.get("log-rotation-config-json", Setting("", ""))[:2]
     if "enable-log-rotation" not in settings or settings["enable-log-rotation"].text not in TRUE:
         if text not in ("", DEFAULT_LOG_ROTATION):
             warnings.append(f"{source} has no effect without --enable-log-rotation")

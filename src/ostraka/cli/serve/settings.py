@@ -1,11 +1,12 @@
 """Settings of `ostraka serve`, read from flags in Go's style, from environment variables and from a YAML file.
 
 Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, OSTRAKA_DEFAULT_* variable, default. But no
-variable removes the TLS of a file that requires users.
+variable removes the TLS of a file that requires users, and `places` checks settings that name different directories.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import SECOND, Duration
 from ostraka.model.paths import S3_ENCRYPTION, require_local
+from ostraka.model.variables import MIN_SIMILARITY, intended_name
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
 DEFAULT_PREFIX = "OSTRAKA_DEFAULT_"  # The prefix of the variables with the defaults of an image.
@@ -23,6 +25,7 @@ CLIENT_VARIABLES = tuple(
 )
 """Variables for the commands that connect to a cluster. They are not settings of a server."""
 TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
+PLACES = ("data-dir", "wal-dir", "backup-dir")  # The flags that `places` checks.
 TRUE = ("1", "t", "T", "true", "TRUE", "True")
 FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
@@ -32,6 +35,8 @@ class Setting(NamedTuple):
 
     text: str
     source: str
+    is_in_file: bool = False
+    overridden: tuple[Setting, ...] = ()  # For one of `PLACES`: variables and a file's key that name other places.
 
 
 def read_settings(
@@ -39,9 +44,9 @@ def read_settings(
 ) -> tuple[dict[str, Setting], str]:
     """All settings by the name of their flag, and the question (see `parse_flags`). Raises ConfigurationError."""
     from_flags, question = parse_flags(arguments)
-    defaults = _from_environment(environment, [DEFAULT_PREFIX], warnings)
+    defaults = _from_environment(environment, [DEFAULT_PREFIX], from_flags, warnings)
     variables = {name: text for name, text in environment.items() if not name.startswith(DEFAULT_PREFIX)}
-    settings = {**_from_environment(variables, PREFIXES, warnings), **from_flags}
+    settings = {**_from_environment(variables, PREFIXES, from_flags, warnings), **from_flags}
     in_file: dict[str, Setting] = {}
     if (file := (defaults | settings).get("config-file")) is not None and file.text and not question:
         from ostraka.cli.serve.config_file import read_file
@@ -52,10 +57,12 @@ def read_settings(
         _check_kind(name, setting)
     requires_users = "require-users" in in_file and in_file["require-users"].text in TRUE
     for name in sorted(in_file.keys() & settings.keys() - from_flags.keys()):
-        (text, variable), (other, key) = settings[name], in_file[name]
+        (text, variable), (other, key) = settings[name][:2], in_file[name][:2]
         if name.endswith("-urls") and "https://" in other and "https://" not in text and requires_users:
             del settings[name]
             warnings.append(f"{variable} is ignored, since it would turn off the TLS of {key}")
+        elif name in PLACES:
+            settings[name] = _overriding(settings[name], in_file[name])
         elif normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
     return {**defaults, **in_file, **settings}, question
@@ -100,9 +107,10 @@ def suggestion(name: str, prefix: str = "--") -> str:
 
 
 def _from_environment(
-    environment: Mapping[str, str], prefixes: Sequence[str], warnings: list[str]
+    environment: Mapping[str, str], prefixes: Sequence[str], flags: Mapping[str, Setting], warnings: list[str]
 ) -> dict[str, Setting]:
     settings: dict[str, Setting] = {}
+    misspelt: dict[str, str] = {}  # The error for each setting, unless it is also given under its right name.
     for prefix in prefixes:
         for variable in sorted(environment):
             is_for_others = variable.startswith(TEST_VARIABLES) or variable in (*CLIENT_VARIABLES, S3_ENCRYPTION)
@@ -114,14 +122,30 @@ def _from_environment(
                 may_be_unused = name in IGNORED or name == "log-rotation-config-json"
                 if not may_be_unused and (error := quotes_error(variable, text)):
                     raise ConfigurationError(error)
-                if text and name == "data-dir" and name in settings and settings[name].text != text:
-                    other, source = settings[name]  # Otherwise, data would silently go to another volume.
-                    warnings.append(f"{variable} is {text!r}, and overrides {source}, which is {other!r}")
-                if text:
+                if text and name in PLACES and name in settings:
+                    settings[name] = _overriding(Setting(text, variable), settings[name])
+                elif text:
                     settings[name] = Setting(text, variable)
-            else:
-                warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
+                continue
+            warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
+            # Images and scripts for etcd have variables of their own, such as ETCD_CONF_FILE.
+            similarity = 1.0 if prefix == "ETCD_" else MIN_SIMILARITY
+            if environment[variable] and (intended := intended_name(variable.removeprefix(prefix), KINDS, similarity)):
+                misspelt[intended] = (
+                    f"{variable} is no setting, and has never had an effect: remove it, or name it "
+                    f"{prefix}{intended.upper().replace('-', '_')}"
+                    + ("; then first move any files to that place" if intended in PLACES else "")
+                )
+    for name in sorted(misspelt.keys() - settings.keys() - flags.keys() - IGNORED.keys()):
+        raise ConfigurationError(misspelt[name])
     return settings
+
+
+def _overriding(setting: Setting, other: Setting) -> Setting:
+    """The setting of a place, which has priority over the other one."""
+    if os.path.realpath(setting.text) == os.path.realpath(other.text):
+        return setting
+    return setting._replace(overridden=(*setting.overridden, other))
 
 
 def quotes_error(variable: str, text: str) -> str:

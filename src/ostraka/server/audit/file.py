@@ -31,8 +31,7 @@ MAX_QUEUED_BYTES: Final = 16 << 20  # Lines that wait for the disk. Further ones
 RETRY_INTERVAL: Final = 1.0  # Seconds between two attempts to write the count of dropped lines.
 MAX_WAIT: Final = 2.0  # Seconds for which a node's start or stop waits for the file.
 
-# They don't prevent the start. The last: a FIFO without a reader, or a socket.
-_TOLERATED_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ENXIO)
+_TOLERATED_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO)  # They may pass, so they don't prevent the start.
 _STDOUT_DESCRIPTOR: Final = 1
 _STDERR_DESCRIPTOR: Final = 2
 
@@ -68,7 +67,9 @@ class AuditFile:
         """Raise ConfigurationError if the path is wrong. A full or hung disk does not prevent the start."""
         self._has_tried.wait(MAX_WAIT)
         error = self.error
-        if error is not None and error.errno not in _TOLERATED_ERRORS:
+        if error is None or error.errno in _TOLERATED_ERRORS:
+            return
+        if error.errno != errno.ENXIO or not self._output.path.is_fifo():  # The reader of a FIFO may come later.
             raise ConfigurationError(
                 f"--audit-log: {self._output.path} can't be used: {error.strerror}; give a file that this user owns or "
                 "may create, or - for the standard output"

@@ -129,7 +129,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     discovers: bool = False  # True if `discovery` decides whether a member without data bootstraps or joins.
     rejoin_id: str = ""  # See `rejoining`.
     auto_join: bool = False  # See `auto_join`.
-    await_restore: bool = False  # See `waiting.rule`.
+    await_restore: bool | None = None  # See `waiting.rule`. None: only if `first_start` finds a reason.
     auto_restore: bool = False  # See `server.backup.auto_restore`.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
@@ -179,21 +179,35 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         ids = self.member_ids()
         return {ids[name]: urls[0] for name, urls in self.initial_cluster.items()}
 
+    def other_peer_urls(self) -> list[str]:
+        """All peer URLs of the other initial members."""
+        return [url for name, urls in self.initial_cluster.items() if name != self.name for url in urls]
+
     @property
     def is_data_node(self) -> bool:
         return bool(self.join) or self.process > 1
 
     @property
+    def awaits_operator(self) -> bool:
+        """True if an operator decides after the loss of all data. `auto_restore` replaces this default."""
+        return not self.auto_restore if self.await_restore is None else self.await_restore
+
+    @property
+    def looks_for_backups(self) -> bool:
+        """True if no empty cluster serves beside backups, unless an operator says so."""
+        is_wanted = self.awaits_operator or self.auto_restore
+        return is_wanted and self.backups.directory is not None and not self.is_data_node
+
+    @property
     def restores_backups(self) -> bool:
-        """True if an empty cluster stays closed while there are backups."""
-        return (
-            (self.await_restore or self.auto_restore) and self.backups.directory is not None and not self.is_data_node
-        )
+        """True if an empty cluster stays closed while there are backups. With PBFT, it does not start instead."""
+        return self.looks_for_backups and not self.engine.signs
 
     @property
     def asks_before_start(self) -> bool:
-        """True if an empty member runs `discovery`. No backup is restored merely because the others are silent."""
-        return not self.is_data_node and (self.discovers or self.auto_join or self.restores_backups)
+        """True if an empty member always runs `discovery`. No backup is restored merely because others are silent."""
+        always_waits = self.restores_backups and (self.await_restore or self.auto_restore)
+        return not self.is_data_node and (self.discovers or self.auto_join or always_waits)
 
     @property
     def inherits_retention(self) -> bool:

@@ -170,13 +170,18 @@ async def find_cluster(config: ServerConfig, join: Join | None = None) -> bootst
         return None
     if join is not None:
         return await _join_visibly(config, join(), "--join")
-    if config.asks_before_start:
-        from ostraka.server.process.membership.discovery import discover  # Only the first start needs it.
+    if not config.asks_before_start:
+        if bootstrap.must_join(config):
+            return await _join_visibly(config, bootstrap.join(config, hello_of(config)), "--initial-cluster")
+        if not config.looks_for_backups and len(config.initial_cluster) == 1:
+            return None
+        from ostraka.server.process.membership.first_start import may_bootstrap  # Only the first start needs these.
 
-        return await discover(config, hello_of(config))
-    if bootstrap.must_join(config):
-        return await _join_visibly(config, bootstrap.join(config, hello_of(config)), "--initial-cluster")
-    return None
+        if await may_bootstrap(config, hello_of(config)):
+            return None
+    from ostraka.server.process.membership.discovery import discover
+
+    return await discover(config, hello_of(config))
 
 
 async def _join_visibly(config: ServerConfig, joining: Awaitable[bootstrap.JoinInfo], flag: str) -> bootstrap.JoinInfo:

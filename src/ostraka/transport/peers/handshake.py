@@ -144,6 +144,8 @@ def _answer_newcomer(link: PeerConnection, hello: Hello) -> bool:
     reason = wire.find_mismatch(msgspec.structs.replace(hello, cluster=mine.cluster), mine)
     if reason:
         return refuse(link, reason)
+    if hello.member and hello.cluster == mine.cluster and (reason := link.network.disk_conflict(hello.member, 0)):
+        return refuse(link, reason, msgspec.structs.replace(mine, disowned=True))  # It would bootstrap once more.
     if isinstance(hello, wire.NewcomerHello) and (link.network.has_data() or link.network.notice):
         link.network.on_newcomer(hello, link.has_certificate)
     if link.network.has_data():

@@ -1,4 +1,4 @@
-"""An initial member's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
+"""An initial member's search for the backups of a lost cluster.
 
 The result is durable before the directory gets an identity, and stays until `backup.auto_restore` has ended. So no
 restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py.
@@ -26,6 +26,7 @@ from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup, passed_over
 from ostraka.storage.disk import make_directories
+from ostraka.transport import clocks
 from ostraka.transport.urls import endpoint, is_valid
 
 PENDING_FILE: Final = "founding"
@@ -34,6 +35,7 @@ UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the clus
 SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
 SEARCH_INTERVAL: Final = 5.0  # Seconds between two searches. A location may be mounted or repaired late.
 FILE_TIME: Final = 0.01  # Seconds that each file adds to both. A day of incremental backups has thousands.
+RESULT_INTERVAL: Final = 0.005  # Seconds between two checks for the first result.
 _ASKS: Final = b" asks"
 
 
@@ -50,7 +52,7 @@ class Searches:
 
     def last(self) -> Search | None:
         """The last result; None at the beginning of the first search."""
-        if not self._config.restores_backups:
+        if not self._config.looks_for_backups:
             return Search()
         now = loop_clock.now() / SECOND
         waited = now - self._began - self._files * FILE_TIME
@@ -61,6 +63,12 @@ class Searches:
         elif self._result is None and waited > SEARCH_TIMEOUT:
             return Search(failure=f"{self._config.backups.directory} does not answer")
         return self._result
+
+    async def first(self) -> Search:
+        """Wait for the first result."""
+        while (result := self.last()) is None:
+            await clocks.sleep(RESULT_INTERVAL)
+        return result
 
     def _run(self) -> None:
         try:
@@ -75,6 +83,11 @@ class Searches:
         content = survey(location, Survey(set(), self._manifests, {}))
         self._manifests = content.manifests
         return content
+
+
+async def finds_backups(config: ServerConfig) -> bool:
+    """True if `--backup-dir` has backups with data, or can't be read."""
+    return await Searches(config).first() != Search()
 
 
 def flags_of(config: ServerConfig) -> ClusterFlags:
@@ -99,7 +112,7 @@ def search(config: ServerConfig, read: Callable[[Location], Survey] = survey) ->
             voters=voters,
             incomplete=incomplete,
         )
-    foreign = _tips(location, content.branches()) if config.await_restore else ()
+    foreign = _tips(location, content.branches()) if config.awaits_operator else ()
     return Search(foreign=foreign, failure=next(map(str, content.unreadable.values()), ""))
 
 

@@ -27,6 +27,7 @@ from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
+from ostraka.system.files import open_file
 from ostraka.transport import clocks
 from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.peers import wire
@@ -97,7 +98,7 @@ class Inquiry:
     """The requests of a member without data for the list of members."""
 
     def __init__(self, config: ServerConfig, hello: wire.Hello, credentials: Credentials) -> None:
-        self.urls: Final = [url for name, urls in config.initial_cluster.items() if name != config.name for url in urls]
+        self.urls: Final = config.other_peer_urls()
         self.failures: Final[dict[str, str]] = {}  # The reason why the last request to each URL has failed.
         self._hello: Final = hello
         self._credentials: Final = credentials
@@ -375,7 +376,8 @@ def record_removal(config: ServerConfig, reason: str) -> None:
 
     Safety does not depend on it: the other members would refuse this one.
     """
-    (config.data_dir / REMOVED_FILE).write_text(f"{reason}\n{_PROVEN if config.node_key else ''}", "utf-8")
+    with open(config.data_dir / REMOVED_FILE, "w", encoding="utf-8", opener=open_file) as note:
+        note.write(f"{reason}\n{_PROVEN if config.node_key else ''}")
 
 
 def initial_addresses(birth: Birth) -> Mapping[NodeId, str]:

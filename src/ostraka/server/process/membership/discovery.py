@@ -188,7 +188,7 @@ class EmptyMember:
             listed=tuple(config.peer_addresses().values()),
             members=(*self._record.peer_urls, *self._callers, *saved),
             removed=(*self._record.removed, *replaced),
-            has_run=config.await_restore and config.restores_backups and bool(self._record.peer_urls),
+            has_run=config.awaits_operator and config.restores_backups and bool(self._record.peer_urls),
             only_joins=config.existing,
             search=search,
             consent=self._ports.consent if config.restores_backups else None,

@@ -1,0 +1,118 @@
+"""Misspelt variables of a server, and doubtful places for its data and backups."""
+
+from pathlib import Path
+
+import pytest
+
+import ostraka
+from ostraka.cli.serve.command import configure
+from ostraka.errors import ConfigurationError
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    (tmp_path / "work").mkdir()
+    monkeypatch.chdir(tmp_path / "work")
+
+
+def fill(directory):
+    with ostraka.blocking.Node(data_dir=directory) as node:
+        node.client().put("key", "value")
+
+
+def config_of(*flags, file="", **variables):
+    path = Path("../ostraka.yaml").resolve()
+    path.write_text(file)
+    return configure([f"--config-file={path}", *flags], variables)[0]
+
+
+def served(*flags, **settings):
+    """The value in the directory that a server takes."""
+    with ostraka.blocking.Node(data_dir=config_of(*flags, **settings).data_dir) as node:
+        return node.client().get("key").value
+
+
+@pytest.mark.parametrize(
+    ("variable", "intended"),
+    [
+        ("OSTRAKA_DATADIR", "OSTRAKA_DATA_DIR"),
+        ("OSTRAKA_DEFAULT_DATA_DRI", "OSTRAKA_DEFAULT_DATA_DIR"),
+        ("ETCD_DATADIR", "ETCD_DATA_DIR"),
+        ("OSTRAKA_REQUIRE_USER", "OSTRAKA_REQUIRE_USERS"),
+        ("OSTRAKA_BACKUPS_DIR", "OSTRAKA_BACKUP_DIR"),
+    ],
+)
+def test_a_misspelt_variable_stops_the_start(variable, intended):
+    with pytest.raises(ConfigurationError, match=f"{variable} is no setting.* name it {intended}"):
+        config_of(**{variable: "data"})
+
+
+def test_a_misspelt_variable_does_no_harm_beside_the_right_setting():
+    fill("data")
+    assert served(OSTRAKA_DATADIR="data", OSTRAKA_DATA_DIR="data") == b"value"
+    assert served("--data-dir=data", OSTRAKA_DATADIR="data") == b"value"
+
+
+@pytest.mark.parametrize("service", ["OSTRAKA", "ETCD", "OSTRAKA_PEER", "OSTRAKA_INITIAL_CLUSTER_TOKEN"])
+def test_variables_of_kubernetes_and_of_images_do_not_stop_the_start(service):
+    ends = ["PORT", "SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_CLIENT", "PORT_2379_TCP", "PORT_2379_TCP_ADDR"]
+    names = [*[f"{service}_{end}" for end in ends], "ETCD_CONF_FILE", "ETCD_VERSION", "OSTRAKA_VERSION"]
+    assert config_of(**dict.fromkeys(names, "tcp://192.0.2.1:2379")) == config_of()
+
+
+@pytest.mark.parametrize("other", [{"ETCD_DATA_DIR": "old"}, {"file": "data-dir: ${config-dir}/work/old"}])
+def test_two_settings_that_name_different_directories_stop_the_start(other):
+    with pytest.raises(ConfigurationError, match="remove the wrong one"):
+        config_of(OSTRAKA_DATA_DIR="new", **other)
+    fill("new")
+    assert served(OSTRAKA_DATA_DIR="new", **other) == b"value"
+    fill("old")
+    with pytest.raises(ConfigurationError, match="The latter has data"):
+        config_of(OSTRAKA_DATA_DIR="new", **other)
+    assert served(OSTRAKA_DATA_DIR="", **other) == served(OSTRAKA_DATA_DIR="./old/", **other) == b"value"
+    assert served("--data-dir=new", **other) == b"value"
+
+
+def test_an_empty_member_does_not_choose_between_two_places_for_backups():
+    with pytest.raises(ConfigurationError, match="remove the wrong one"):
+        config_of(OSTRAKA_BACKUP_DIR="/one", file="backup-dir: /other")
+
+
+def test_a_relative_directory_in_a_file_serves_only_where_it_has_data(monkeypatch):
+    fill("data")
+    assert served(file="data-dir: data") == b"value"
+    monkeypatch.chdir("..")
+    for file in ("data-dir: data", "wal-dir: log"):
+        with pytest.raises(ConfigurationError, match="depends on the working directory"):
+            config_of(file=file)
+
+
+def test_typed_paths_and_the_default_of_etcd_may_be_relative():
+    assert config_of("--data-dir=data").data_dir == config_of(OSTRAKA_DATA_DIR="data").data_dir == Path("data")
+    assert config_of(file="data-dir: default.etcd").data_dir == Path("default.etcd")
+
+
+def test_relative_backups_in_a_file_are_beside_it_unless_they_are_in_the_working_directory(tmp_path):
+    assert config_of(file="backup-dir: saved").backups.directory == str(tmp_path / "saved")
+    Path("saved").mkdir()
+    assert config_of(file="backup-dir: saved").backups.directory == str(tmp_path / "work/saved")
+
+
+@pytest.mark.parametrize("text", ["data ", " data", "data\r", "data\u200b", "~/data"])
+def test_no_database_begins_at_a_place_with_blanks_or_a_tilde(text):
+    for variable in ("OSTRAKA_DATA_DIR", "OSTRAKA_WAL_DIR", "OSTRAKA_BACKUP_DIR"):
+        with pytest.raises(ConfigurationError, match=r"remove the blanks|only a shell"):
+            config_of(**{variable: text})
+
+
+def test_data_at_a_place_with_blanks_is_not_left_behind():
+    fill("data ")
+    assert served(OSTRAKA_DATA_DIR="data ") == b"value"
+    with pytest.raises(ConfigurationError, match="whose name has blanks"):
+        config_of(OSTRAKA_DATA_DIR="data")
+    Path("data ").rename("data")
+    with pytest.raises(ConfigurationError, match="remove the blanks"):
+        config_of(OSTRAKA_DATA_DIR="data ")
+    assert served(OSTRAKA_DATA_DIR="data") == b"value"

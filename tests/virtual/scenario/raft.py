@@ -193,7 +193,7 @@ class RaftLife(Life):
         if self.has_data_node:
             self.add_data_node()
         words, output = (
-            ["backup", "restore", self.backups],
+            ["backup", "restore", self.backups, *YES_TO_RESTORE],
             self.cluster.directory / f"restore-{self.cluster.nodes[0]}.log",
         )
         command = self.cluster.spawn(words, output)

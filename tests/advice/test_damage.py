@@ -126,7 +126,7 @@ async def test_most_logs_are_damaged(tmp_path, monkeypatch):
             await each.launch()
         outcomes = [each.server.outcome for each in damaged]
         await until(lambda: any(each.done() and RECOVER_ADVICE in each.result() for each in outcomes))
-        await recover(intact, *damaged)
+        await recover(intact, *damaged, options=["--partial"])
         assert await intact.has()
 
 

@@ -87,7 +87,7 @@ async def test_recover_reads_the_logs_that_the_members_have_set_aside(tmp_path, 
             (each.directory / "table").mkdir()
             await each.launch()
             assert SHORTENED in each.server.group.log_damage
-        await recover(*members, absent)
+        await recover(*members, absent, options=["--partial"])
         assert await members[0].has("kept")
 
 
@@ -106,7 +106,7 @@ async def add(member, key, *elements):
 
 async def recovered_bucket(member):
     saved = member.directory.with_name("saved")
-    await ostraka("recover", member.directory, f"--save-keyspaces={saved}")
+    await ostraka("recover", member.directory, f"--save-keyspaces={saved}", "--partial")
     return {pair.key: plain(pair.value) for pair in bucket_file.read(saved / "b.jsonl")[1]}
 
 

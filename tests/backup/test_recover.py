@@ -53,7 +53,7 @@ from tests.stores import HAS_ROCKSDB, needs_rocksdb
 pytestmark = pytest.mark.medium
 
 
-def test_history_leases_and_users_are_kept_if_no_write_can_be_missing(tmp_path, capsys):
+def test_history_leases_and_users_can_be_kept(tmp_path, capsys):
     database = random_database(Random(3))
     for command in (
         ClusterVersion(COMMAND_VERSION),
@@ -65,8 +65,9 @@ def test_history_leases_and_users_are_kept_if_no_write_can_be_missing(tmp_path, 
         database.do(command)
     directories = [write(tmp_path / f"n{member}", database, member=member) for member in (1, 2)]
     assert main(["recover", *directories]) == 0
-    assert "No acknowledged write is missing" in capsys.readouterr().out
-    assert main(["recover", *directories, "--data-dir", str(tmp_path / "new")]) == 0
+    assert "These members are a majority" in capsys.readouterr().out
+    unchanged = ["--bump-revision=0", "--no-mark-compacted"]
+    assert main(["recover", *directories, "--data-dir", str(tmp_path / "new"), *unchanged]) == 0
     recovered = Recovered([read_survivor(tmp_path / "new")])
     copy = LocalDatabase(DictTable())
     for key, value in recovered.table.scan(b"\1", None):

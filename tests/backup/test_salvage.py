@@ -189,7 +189,7 @@ def test_a_table_and_a_log_that_do_not_join_are_never_taken_for_whole(member, se
     for part in PARTS:
         assert wrong_keys(result, expected, part) <= result.doubted[part], f"{part}, {fault}\n{result.report}"
     if result.doubted["default"]:
-        assert "No acknowledged write" not in result.report and main(["recover", str(old)]) == 1
+        assert "are a majority" not in result.report and main(["recover", str(old)]) == 1
 
 
 def test_a_failed_start_keeps_the_files_that_a_shortened_manifest_does_not_list(member, tmp_path, capsys):
@@ -212,8 +212,8 @@ def test_only_the_note_of_its_end_lets_a_log_replace_lost_files(member, tmp_path
     assert main(["recover", str(old)]) == 1 and DOUBTS in capsys.readouterr().out
 
 
-def test_a_whole_table_that_is_newer_than_its_log_needs_no_consent(member, tmp_path, capsys):
-    """As after an orderly stop. Nothing shows whether the lost log had later writes."""
+def test_a_whole_table_that_has_lost_its_log_needs_consent(member, tmp_path, capsys):
+    """Nothing shows whether the lost log had later writes."""
     root, _, flushed = member
     old = shutil.copytree(root / "crashed", tmp_path / "old")
     for path in old.glob("wal-*"):
@@ -221,6 +221,8 @@ def test_a_whole_table_that_is_newer_than_its_log_needs_no_consent(member, tmp_p
     result = recovered(old, tmp_path, capsys)
     assert result.content.default == flushed.default and DOUBTS not in result.report
     assert "may have written any key" in result.report and "1970" not in result.report
+    assert "TRANSACTIONS AFTER THIS REVISION MAY BE MISSING" in result.report
+    assert main(["recover", str(old)]) == 1 and "add --partial" in capsys.readouterr().err
 
 
 def test_a_copy_of_a_running_member_has_all_earlier_writes(member, tmp_path, capsys):

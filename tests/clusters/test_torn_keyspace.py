@@ -71,7 +71,9 @@ def test_a_torn_keyspace_is_refused_and_recovered_with_whole_transactions(tmp_pa
         # In one pair the group is ahead of its ledger, and in the other one behind it.
         for name, pair in {"reverse": (old[0], new[1]), "saved": torn}.items():
             capsys.readouterr()
-            assert main(["recover", *map(str, pair), "--save-keyspaces", str(tmp_path / name)]) == 0
+            command = ["recover", *map(str, pair), "--save-keyspaces", str(tmp_path / name)]
+            assert main(command) == 1 and "add --partial" in capsys.readouterr().err
+            assert main([*command, "--partial"]) == 0
             assert saved_pairs(tmp_path / name / "orders.db") == balances(1)
             assert saved_pairs(tmp_path / name / "orders@torn.db").items() & balances(6).items()
         advice = [line.partition("ostraka keyspace ")[2] for line in capsys.readouterr().out.splitlines()]

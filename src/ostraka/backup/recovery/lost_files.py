@@ -39,19 +39,19 @@ def find_identity(files: Files) -> Identity | None:
     return owner_of_log(files)
 
 
-def find_birth(files: Files, node: NodeId, name: str, runs: Sequence[Sequence[Record]]) -> tuple[Birth, list[str]]:
+def find_birth(files: Files, node: NodeId, name: str, runs: Sequence[Sequence[Record]]) -> tuple[Birth, str]:
     """The birth record, and its damage. The records show the engine, and only a member has some of the default group.
 
     Raises Corruption if they show neither, NewerFormat, OSError.
     """
     try:
-        return read_birth(files), []
+        return read_birth(files), ""
     except Corruption:
         records = [(group, payload) for run in runs for group, payload, _ in run if group != BUCKETS]
         for is_member in (True, False):
             if engine := _engine_of([payload for group, payload in records if (group == DEFAULT_GROUP) is is_member]):
                 birth = Birth("", (), {}, name, engine, machine=0 if is_member else node)
-                return birth, ["the file birth: give --name and --initial-cluster-token as to `ostraka serve`"]
+                return birth, "the file birth: give --name and --initial-cluster-token as to `ostraka serve`"
         raise
 
 

@@ -25,7 +25,7 @@ from ostraka.backup.etcd_file.bbolt import Buckets, with_digest
 from ostraka.backup.etcd_file.contents import without_history
 from ostraka.backup.recovery.salvage.losses import Losses
 from ostraka.backup.recovery.salvage.structures import Structures, pairs_in
-from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
+from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits, may_commit_without
 from ostraka.backup.recovery.survivors import Recovered, shows_loss
 from ostraka.backup.saving.export_keyspace import KeyspaceState
 from ostraka.database import layout, mvcc
@@ -78,6 +78,7 @@ class SurvivingKeyspace:
         self._keyspace: Final = keyspace
         self.lost_groups: Final[list[GroupId]] = []  # The groups of which no survivor has a replica.
         self.has_all_commits = True
+        self.has_lost_log = False  # See `Recovered`.
         self.losses: Final = Losses()  # The losses of all groups whose tables are salvaged.
         self.name: Final = keyspace.name
         self._ledger: Final = keyspace.ledger
@@ -149,7 +150,10 @@ class SurvivingKeyspace:
         members = log.members
         if placement is not None and not placement.is_changing and self._recovered.has_all_commits:
             members = [Members(tuple([replica.id for replica in placement.replicas]))]  # Earlier ones have handed over.
-        has_all_commits = have_all_commits(survivors[0].birth.consensus, members, intact)
+        protocol = survivors[0].birth.consensus
+        if any(holder.log_damage for holder in holders):
+            self.has_lost_log |= may_commit_without(protocol, members, intact)
+        has_all_commits = have_all_commits(protocol, members, intact)
         self.has_all_commits &= has_all_commits
         # A group of Multi-Paxos has only promises until its first write.
         has_survived = stored is not None or log.entries or (has_all_commits and any(runs) and not log.lost)

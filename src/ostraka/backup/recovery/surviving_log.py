@@ -131,9 +131,16 @@ def have_all_commits(protocol: str, members: Iterable[Members], survivors: set[N
 
     `protocol`: see `ServerConfig.protocol`. `members`: see `Continuation`. `survivors`: those with an undamaged log.
     """
-    size = int(protocol.partition(":")[2] or 0)
+    return all(_quorums(protocol, config)[0](survivors) for config in members)
 
-    def elects(config: Members) -> Quorum:
-        return phases(config.voters, min(size, len(config.voters) // 2 + 1))[0] if size else quorum_of(config)
 
-    return all(elects(config)(survivors) for config in members)
+def may_commit_without(protocol: str, members: Iterable[Members], survivors: set[NodeId]) -> bool:
+    """Return True if some quorum could commit an entry that none of the survivors has. See `have_all_commits`."""
+    return any(_quorums(protocol, config)[1]({*config.everyone()} - survivors) for config in members)
+
+
+def _quorums(protocol: str, config: Members) -> tuple[Quorum, Quorum]:
+    """The quorums that elect a leader, and that commit an entry."""
+    if size := int(protocol.partition(":")[2] or 0):
+        return phases(config.voters, min(size, len(config.voters) // 2 + 1))
+    return quorum_of(config), quorum_of(config)

@@ -4,7 +4,8 @@ The directories are not changed. The log entries after the last flush are applie
 If no table is whole, the readable parts take their place: see `salvage`.
 
 A lost entry may have written any key. So all keys of a group are in doubt if the directories themselves show such a
-loss: see `shows_loss`. Writes that only absent members had leave no trace. The report warns of those.
+loss: see `shows_loss`. After a log has lost its end, the state is whole, but may be an earlier one: see `has_lost_log`.
+Writes that only absent members had leave no trace, nor do those after a directory was copied. The report says so.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from ostraka.backup.recovery.salvage.versions import (
     group_prefixes,
     log_positions,
 )
-from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
+from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits, may_commit_without
 from ostraka.backup.restoring.new_directory import require_finished
 from ostraka.backup.restoring.restore import PartialCommits, raise_revision
 from ostraka.backup.scratch import naming_full_tmpdir
@@ -112,6 +113,7 @@ class Survivor(msgspec.Struct):
     set_aside: list[list[Record]]  # The same for a damaged log that the node has replaced.
     own_log: SurvivingLog  # Without the log that was set aside.
     has_log_end: bool  # True if the file `log-end` would show that the log was shortened.
+    birth_damage: str = ""  # If set, `birth` has only what the log shows.
     store_name: str = STORE_DIRECTORY  # The directory of its table, within `path`.
     store: ReadOnlyStore | None = None
     table: Table | None = None
@@ -135,9 +137,15 @@ class Survivor(msgspec.Struct):
         return self.birth.machine != 0
 
     @property
+    def damage(self) -> list[str]:
+        """A description of each damaged part."""
+        return [*filter(None, [*self.log_damage, self.birth_damage, self.store_damage])]
+
+    @property
     def has_whole_log(self) -> bool:
         """False if the log is damaged, or may have been copied before the member's last writes."""
-        return not (self.log_damage or (self.salvaged is not None and self.salvaged.may_lack_writes))
+        may_lack_writes = self.salvaged is not None and self.salvaged.may_lack_writes
+        return not (self.log_damage or self.birth_damage or may_lack_writes)
 
     def find_lost_writes(self) -> str:
         """The evidence that this directory lacks writes that it once had; "" if there is none."""
@@ -213,9 +221,8 @@ def read_survivor(path: Path) -> Survivor:
     if identity is None:
         raise ConfigurationError(f"{path} is not a data directory of Ostraka: give the --data-dir of a member")
     records, damage = read_undamaged_records(files, identity)
-    birth, lost = find_birth(files, identity.member, path.stem, records)
+    birth, birth_damage = find_birth(files, identity.member, path.stem, records)
     own_log = SurvivingLog(records, bool(damage), birth.index)
-    damage += lost
     engine = ENGINES.get(birth.consensus.partition(":")[0])
     if engine is None:
         raise ConfigurationError(
@@ -240,6 +247,7 @@ def read_survivor(path: Path) -> Survivor:
     survivor = Survivor(
         path, identity, birth, runs, damage, max(dates, default=None), records, set_aside, own_log, has_log_end
     )
+    survivor.birth_damage = birth_damage
     _open_store(survivor)
     if _awaits_refill(survivor):
         survivor.store_name += ASIDE
@@ -316,7 +324,7 @@ def _positions(store: ReadOnlyStore) -> dict[GroupId, Index]:
 
 
 def _log_of(survivor: Survivor) -> SurvivingLog:
-    return SurvivingLog(survivor.records, bool(survivor.log_damage), survivor.birth.index)
+    return SurvivingLog(survivor.records, bool(survivor.log_damage or survivor.birth_damage), survivor.birth.index)
 
 
 def _most_advanced_table(survivors: Sequence[Survivor]) -> tuple[Survivor, Table]:
@@ -395,12 +403,15 @@ class Recovered:
         for entry in self.log.entries:  # The changes stay in memory, since the table is never committed.
             self.database.apply(entry, self.table)
         self.known: Final[KnownMembers] = self.database.read(ListMembers(), self.table)
+        undamaged = {survivor.identity.member for survivor in self.survivors if self.is_intact(survivor)}
+        may_lack_entries = may_commit_without(birth.consensus, self.log.members, undamaged)
+        # True if a damaged log may have had the only surviving copy of the last writes.
+        self.has_lost_log: Final = may_lack_entries and any(member.log_damage for member in members)
         self.structures: Final = Structures(self.losses, self._pairs())
         # The reset of indexes in `fill` takes a revision.
         revision = self.database.read(ReadStatus(), self.table).revision
         self.revision: Final[int] = revision + 1 if self.structures.collections else revision
         self.needs_lock: Final = needs_lock(self.database.read(ReadAuth(), self.table), self.losses, self.log.entries)
-        undamaged = {survivor.identity.member for survivor in self.survivors if self.is_intact(survivor)}
         is_quorum = have_all_commits(birth.consensus, self.log.members, undamaged)
         if is_quorum:  # Then the entries of the logs count as committed, so they must fit, too.
             require_one_lineage(catalogs)

@@ -49,9 +49,9 @@ gets the most advanced state. The directories are not changed. The nodes must be
 Without --data-dir, only report the recoverable state, and the possible losses. With it, create the data directory of
 the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
 
-If no table is whole, as after damage to a single member, the command saves what is readable. It names the keys that are
-missing or in doubt, and creates a directory with such keys only with --partial. If the damage may have disabled
-users, the new cluster needs a login, until root runs `ostraka auth disable`.
+If no table or log is whole, as after damage to a single member, the command saves what is readable. It names the keys
+that are missing or in doubt, and creates a directory with such keys only with --partial. If the damage may have
+disabled users, the new cluster needs a login, until root runs `ostraka auth disable`.
 
 For a PBFT cluster, --save writes a backup instead, with the state that f + 1 directories confirm.
 """
@@ -77,7 +77,7 @@ def recover(arguments: Sequence[str]) -> int:
                 file=sys.stderr,
             )
             return NOT_DONE
-        is_partial = recovered.losses.is_partial
+        is_partial = recovered.losses.is_partial or recovered.has_lost_log
         if options.save_keyspaces is not None:
             saved = _save_all(recovered, options.save_keyspaces)
             is_partial |= saved.is_partial
@@ -89,23 +89,16 @@ def recover(arguments: Sequence[str]) -> int:
                 )
                 return NOT_DONE
         if is_partial and not options.partial:
-            print(
-                "\nostraka recover: no cluster was created, since data is missing or in doubt, as listed above: "
-                "restore a backup instead, or add --partial to accept that",
-                file=sys.stderr,
-            )
-            return NOT_DONE
+            return _refuse_partial("no cluster was created")
         if options.data_dir is None:
             print("\nNo cluster was created. To create the first member of a new one, add --data-dir NEW_DIRECTORY.")
             return DONE
         first = next(survivor for survivor in survivors if not survivor.is_data_node)
         config = _config(options, first, recovered)
-        may_lack = not recovered.has_all_commits
-        mark_compacted = may_lack if options.mark_compacted is None else options.mark_compacted
-        mark_compacted |= recovered.losses.history  # Reads of earlier revisions would give wrong answers.
+        # Nothing in a directory shows that it is an old copy. So clients may always have seen later revisions.
         bump = options.bump_revision
-        if bump is None and not (may_lack or mark_compacted):
-            bump = 0
+        # With a damaged history, reads of earlier revisions would give wrong answers.
+        mark_compacted = options.mark_compacted or recovered.losses.history
         with owned_like(first.path / LOCK, config.directories):
             continue_cluster(config, recovered, bump, mark_compacted)
     except OstrakaError as error:
@@ -116,6 +109,15 @@ def recover(arguments: Sequence[str]) -> int:
     print(f"\n{config.data_dir}: created; {new_revision(recovered.revision, bump)}")
     _print_next_steps(config, recovered)
     return DONE
+
+
+def _refuse_partial(outcome: str) -> int:
+    print(
+        f"\nostraka recover: {outcome}, since data is missing or in doubt, as listed above: "
+        "restore a backup instead, or add --partial to accept that",
+        file=sys.stderr,
+    )
+    return NOT_DONE
 
 
 def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
@@ -165,7 +167,7 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
         raise ConfigurationError("give --save for the members of a PBFT cluster, and --data-dir for other engines")
     states = continue_all(survivors)
     for source in survivors:
-        for damage in filter(None, [*source.log_damage, source.store_damage]):
+        for damage in source.damage:
             print(printable(f"{source.path}: damaged: {damage}"))
     for survivor, state, digest, _ in states:
         print(f"{survivor.path}: entry {state.applied.index}, revision {state.database.revision}, hash {digest.hex()}")
@@ -176,9 +178,17 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
             "members, or give only one that you trust, with --unconfirmed; nothing was written"
         )
     print(f"\nThe state of {', '.join([str(state.survivor.path) for state in alike])} counts.")
-    if sum([state.objects == alike[0].objects for state in alike]) < needed:
+    print("Later writes may be missing, if only absent or faulty members had them, or if these directories are copies.")
+    # Of any 2f + 1 members, at least one honest member has each committed entry.
+    whole_logs = sum(not survivor.log_damage for survivor in survivors)
+    may_have_lost = whole_logs < min(len(survivors), 2 * needed_confirmations(states) - 1)
+    if may_have_lost:
+        print("ACKNOWLEDGED WRITES MAY BE MISSING: damaged parts of a log may have had entries that no other log has.")
+    has_confirmed_objects = sum([state.objects == alike[0].objects for state in alike]) >= needed
+    if not has_confirmed_objects:
         print(f"THE REPLICATED OBJECTS ARE NOT CONFIRMED: they are those of {alike[0].survivor.path}.")
-    print("Later writes may be missing, if only absent or faulty members had them.")
+    if (may_have_lost or not has_confirmed_objects) and not options.partial:
+        return _refuse_partial("nothing was written")
     if options.save is None:
         print("Nothing was written. To save this state as a backup, add --save FILE.")
     else:
@@ -199,14 +209,16 @@ def _save_without_members(recovered: Recovered, options: argparse.Namespace) -> 
         )
     print("These are data nodes, so only sharded keyspaces and buckets are saved.")
     saved = _save_all(recovered, options.save_keyspaces)
-    return NOT_DONE if saved.lacks_groups or (saved.is_partial and not options.partial) else DONE
+    if saved.is_partial and not options.partial:
+        return _refuse_partial("the saved files are incomplete")
+    return NOT_DONE if saved.lacks_groups else DONE
 
 
 class _Saved(msgspec.Struct):
     """The defects of the saved keyspaces and buckets."""
 
     lacks_groups: bool = False  # The survivors have no replica of some group.
-    is_partial: bool = False  # The damage of a table has left keys missing or in doubt.
+    is_partial: bool = False  # Keys or transactions are missing or in doubt.
 
 
 def _save_all(recovered: Recovered, directory: Path) -> _Saved:
@@ -240,7 +252,8 @@ def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> Non
             continue
         keyspace = SurvivingKeyspace(recovered, surviving)
         saved.lacks_groups |= bool(keyspace.lost_groups)
-        saved.is_partial |= keyspace.losses.is_partial
+        saved.is_partial |= keyspace.losses.is_partial or keyspace.has_lost_log
+        saved.is_partial |= (keyspace.has_gaps or keyspace.is_torn) and not keyspace.lost_groups
         for group in sorted(keyspace.lost_groups):
             placement = recovered.placements.groups.get(group)
             owners = ", ".join(names.get(node) or f"{node:x}" for node in placement.nodes) if placement else "others"
@@ -263,6 +276,8 @@ def _save_keyspaces(recovered: Recovered, directory: Path, saved: _Saved) -> Non
             print("  ITS LEDGER IS LOST: transactions may be incomplete or missing, and all leases count as expired.")
         elif keyspace.has_gaps:
             print("  SOME OF ITS TRANSACTIONS ARE INCOMPLETE OR MISSING: their last log entries are lost.")
+        elif keyspace.has_lost_log:
+            print("  TRANSACTIONS AFTER THIS REVISION MAY BE MISSING, since a log is damaged.")
         elif not keyspace.has_all_commits:
             print("  Transactions after this revision may be missing.")
         if keyspace.is_torn:
@@ -307,6 +322,7 @@ def _save_buckets(recovered: Recovered, directory: Path, saved: _Saved) -> None:
             saved.is_partial = True
             print("\n".join(_doubts(Losses([*ALL_KEYS]), "  ")))
         if surviving.may_lack_writes(bucket):
+            saved.is_partial |= any(survivor.log_damage for survivor in recovered.survivors)
             print(
                 f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {surviving.missing} members is missing or damaged, "
                 f"and writes were on {bucket.fewest_copies} disks when they were acknowledged (durable W)."
@@ -343,14 +359,13 @@ def _parser() -> argparse.ArgumentParser:
         "--bump-revision",
         type=integer(0, 1 << 62),
         metavar="N",
-        help="raise the revision by exactly N; default: above all that clients have seen if acknowledged writes may be "
-        "missing, or with --mark-compacted; otherwise 0",
+        help="raise the revision by exactly N; default: above all that clients have seen",
     )
     parser.add_argument(
         "--mark-compacted",
         action=argparse.BooleanOptionalAction,
-        help="remove the history, so that watches fail and caches read the keys again; default: only if acknowledged "
-        "writes may be missing",
+        default=True,
+        help="remove the history, so that watches fail and caches read the keys again; this is the default",
     )
     parser.add_argument(
         "--without-keyspaces",
@@ -363,9 +378,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="write a backup of each sharded keyspace and bucket to this directory, for the new cluster",
     )
-    parser.add_argument(
-        "--partial", action="store_true", help="accept that damage has left the listed keys missing or in doubt"
-    )
+    parser.add_argument("--partial", action="store_true", help="accept that the listed data is missing or in doubt")
     parser.add_argument("--save", type=path_argument, metavar="FILE", help="only for PBFT: the backup to write")
     parser.add_argument("--unconfirmed", action="store_true", help="only for PBFT: trust the only DIRECTORY")
     return parser
@@ -437,9 +450,7 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         date = "" if survivor.last_write is None else f", in files dated {survivor.last_write:%Y-%m-%d %H:%M:%S} UTC"
         content = "a data node" if survivor.is_data_node else f"log up to entry {survivor.last}"
         yield f"{survivor.path}: {printable(survivor.birth.name)}, {content}{date}"
-        yield from (f"  damaged: {damage}" for damage in survivor.log_damage)
-        if survivor.store_damage:
-            yield f"  damaged: {survivor.store_damage}"
+        yield from (f"  damaged: {damage}" for damage in survivor.damage)
         if survivor.lost_writes:
             yield f"  incomplete: {survivor.lost_writes}"
     counts = recovered.counts()
@@ -460,13 +471,14 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
     yield from _structures(recovered.structures)
     if recovered.needs_lock:
         yield "THE NEW CLUSTER NEEDS A LOGIN, since the old one may have needed one. Root can open it."
-    if recovered.has_all_commits and recovered.base.salvaged is not None:
-        yield "Despite the damage, no acknowledged write of the default keyspace is missing."
-        return
     if recovered.has_all_commits:
-        yield "No acknowledged write is missing: these members are a majority."
-        if missing:
-            yield "You need no new cluster: start them as before. Then remove each missing member, and add it again."
+        yield "These members are a majority, so the default keyspace has all writes until their files last changed."
+        yield "IF THESE DIRECTORIES ARE COPIES, ALL LATER WRITES ARE MISSING."
+        if missing and recovered.base.salvaged is None:
+            yield (
+                "If they are the members' current directories, you need no new cluster: start them as before. "
+                "Then remove each missing member, and add it again."
+            )
         return
     yield "\nACKNOWLEDGED WRITES MAY BE MISSING, and so may leases, sessions and users:"
     if recovered.losses.is_partial:

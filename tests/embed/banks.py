@@ -90,7 +90,7 @@ def load(text, path=None):
     if path:
         path.write_text(text)
         module.__file__ = str(path)
-    exec(text, vars(module))
+    exec(compile(text, path or "<string>", "exec", dont_inherit=True), vars(module))
     return module.Bank
 
 

@@ -1,64 +1,118 @@
-"""A member warns once about classes that refer to the clock, random numbers or the environment."""
+"""New calls of a write that uses the clock or random numbers are refused. Logging and timing are no such use."""
 
-import asyncio
 import time
+from uuid import uuid4
 
 import pytest
 
-from ostraka.embed import Node, replicate
-from ostraka.embed.classes.outside_inputs import warn_of_outside_inputs
+import ostraka
+from ostraka.embed.classes.definition import Definition
+from ostraka.errors import ConfigurationError
 from tests.embed.banks import load
 
 SOURCE = """
-import dataclasses, datetime as dt, functools, logging, os, random, secrets, time, uuid
+import contextlib, dataclasses, datetime as dt, functools, heapq, logging, os, random, secrets, time, uuid
 from datetime import date
-from os import environ
 from time import time as seconds
 import msgspec, ostraka
 
+log, TIMES, RNG = logging.getLogger(), [], random.Random(1)
+utc_now = functools.partial(dt.datetime.now, dt.UTC)
+
 @functools.cache
 def helper(): return seconds() or helper()
+
+def timed(method):
+    @functools.wraps(method)
+    def wrapper(self, *arguments):
+        start = time.perf_counter()
+        try:
+            return method(self, *arguments)
+        finally:
+            elapsed = time.perf_counter() - start
+            if elapsed > 1:
+                log.warning("slow: %s", elapsed)
+    return wrapper
+
+@contextlib.contextmanager
+def measured():
+    start = time.monotonic()
+    yield
+    TIMES.append(time.monotonic() - start)
+
 @dataclasses.dataclass
 class Coin:
     id: uuid.UUID = dataclasses.field(default_factory=uuid.uuid4)
+    def touch(self): self.id = uuid.uuid1()
 class Note(msgspec.Struct):
-    day: date = msgspec.field(default_factory=date.today)
+    text: str
+    day: date = msgspec.field(default_factory=lambda: date.today())
+@dataclasses.dataclass
+class Ledger:
+    def add(self): self.last = time.time()
+    def get(self): return time.time()
 class Proxy:
-    def __getattribute__(self, name): raise RuntimeError
+    def __getattr__(self, name): raise RuntimeError
     def stamp(self): return time.time_ns()
 request = Proxy()
 
 class Base:
-    @ostraka.write
+    logger = logging.getLogger()
+    def __init__(self):
+        self.items, self.ledger = dict(), Ledger()
+    @property
+    def _now(self): return time.time()
+    def _new_id(self): return uuid.uuid4()
+    def _keep(self, value=None): self.items[1] = value or time.time()
+    @ostraka.read
+    def get(self): return time.time()
+    def other(self): return 1
+    @timed
     def pay(self, coin: Coin):
         {}
-class Bank(Base): ...
+class Bank(Base):
+    def pay(self, coin: Coin): return super().pay(coin)
 """
 
 
+def inputs_of(source, path):
+    cls = load(source, path)
+    return Definition(cls).find_outside_inputs()
+
+
 @pytest.mark.parametrize(
-    ("body", "place", "name"),
+    ("body", "location", "name"),
     [
-        ("time.time()", "Base.pay", "the clock"),
-        ("dt.datetime.now(dt.UTC)", "Base.pay", "the clock"),
-        ("[date.today() for _ in 'a']", "Base.pay", "the clock"),
-        ("helper()", "helper", "the clock"),
-        ("request.stamp()", "Proxy.stamp", "the clock"),
-        ("Note()", "Note", "the clock"),
-        ("Coin()", "Coin.id", "random numbers"),
-        ("random.random()", "Base.pay", "random numbers"),
-        ("secrets.token_hex()", "Base.pay", "random numbers"),
-        ("import random as dice\n        dice.choice('ab')", "Base.pay", "random numbers"),
-        ("from uuid import UUID, uuid4\n        uuid4()", "Base.pay", "random numbers"),
-        ("os.environ.get('FEE')", "Base.pay", "the environment"),
-        ("environ['FEE']", "Base.pay", "the environment"),
-        ("os.getenv('FEE')", "Base.pay", "the environment"),
+        ("return time.time()", "Base.pay", "the clock"),
+        ("self.at = dt.datetime.now(dt.UTC)", "Base.pay", "the clock"),
+        ("self.at = utc_now()", "Base.pay", "the clock"),
+        ("self.at = time.strftime('%F')", "Base.pay", "the clock"),
+        ("return [date.today() for _ in 'a']", "Base.pay", "the clock"),
+        ("return helper()", "helper", "the clock"),
+        ("return request.stamp()", "Proxy.stamp", "the clock"),
+        ("return Note('a')", "Note.<lambda>", "the clock"),
+        ("return coin, self._now", "Base._now", "the clock"),
+        ("self.ledger.add()", "Ledger.add", "the clock"),
+        ("a = time.monotonic(); b = a + 1; log.info(a); self.deadline = b", "Base.pay", "the clock"),
+        ("if time.time() > 1: raise ValueError", "Base.pay", "the clock"),
+        ("heapq.heappush(self.queue, time.time())", "Base.pay", "the clock"),
+        ("log.info(self._keep())", "Base._keep", "the clock"),
+        ("unused = self.items.setdefault(1, uuid.uuid4())", "Base.pay", "random numbers"),
+        ("return [self._new_id() for _ in 'a']", "Base._new_id", "random numbers"),
+        ("return Coin()", "Base.pay", "random numbers"),
+        ("coin.touch()", "Coin.touch", "random numbers"),
+        ("random.shuffle(self.cards)", "Base.pay", "random numbers"),
+        ("RNG.shuffle(self.cards)", "Base.pay", "random numbers"),
+        ("return random.Random().random()", "Base.pay", "random numbers"),
+        ("return secrets.token_hex()", "Base.pay", "random numbers"),
+        ("import random as dice\n        return dice.choice('ab')", "Base.pay", "random numbers"),
+        ("from uuid import UUID, uuid4\n        return uuid4()", "Base.pay", "random numbers"),
     ],
 )
-def test_the_warning_names_the_place(body, place, name, caplog):
-    warn_of_outside_inputs([load(SOURCE.format(body))])
-    [message] = caplog.messages
-    assert message.startswith(place) and f"refers to {name}." in message and message.count("refers") == 1
+def test_the_input_of_a_write_is_found(body, location, name, tmp_path):
+    inputs = inputs_of(SOURCE.format(body), tmp_path / "bank.py")
+    assert inputs["pay"].startswith(f"{location} ({tmp_path}/bank.py:") and inputs["pay"].endswith(f"uses {name}")
+    assert not inputs["other"] and "get" not in inputs
 
 
 @pytest.mark.parametrize(
@@ -66,25 +120,52 @@ def test_the_warning_names_the_place(body, place, name, caplog):
     [
         "return self.time.time(), coin.id, request.user",
         "seconds = 1\n        return seconds",
-        "return dt.datetime.fromtimestamp(1), uuid.UUID(int=1), random.Random(1).random(), os.path.join('a')",
-        "logging.info('time.time()')",
+        "return dt.datetime.fromtimestamp(1), uuid.UUID(int=1), random.Random(1).random(), time.gmtime(1)",
+        "return os.environ['FEE']",
+        "return Coin(coin.id), Coin(id=coin.id), Note('a', day=self.day), isinstance(coin, Coin)",
+        "return self.items.get(1), coin.options.get(1)",
+        "logging.info('%s %s', time.time(), self.items.get(1))",
+        "self.logger.info('%s', uuid.uuid4(), extra=dict(at=self._now))",
+        "print(f'{dt.datetime.now():%T}', helper(), self._new_id())",
+        "if random.random() < 0.01: logging.getLogger('sample').debug('paid')",
+        "with measured(): self.items[1] = 1",
     ],
 )
-def test_similar_names_cause_no_warning(body, caplog):
-    warn_of_outside_inputs([load(SOURCE.format(body))])
-    assert not caplog.messages
+def test_logging_timing_and_similar_names_are_no_inputs(body, tmp_path):
+    assert not any(inputs_of(SOURCE.format(body), tmp_path / "bank.py").values())
 
 
-class Clock:
-    def now(self):
-        return time.time()
+def test_an_input_of_the_initial_state_concerns_each_write_even_without_a_source():
+    source = "import time\nclass Bank:\n def __init__(self): self.at = time.time()\n def pay(self): ..."
+    assert inputs_of(source, None) == {"pay": "Bank.__init__ (<string>:3) uses the clock"}
 
 
-def test_a_member_with_two_workers_warns_once(tmp_path, caplog):
-    async def run():
-        options = {"data_dir": tmp_path, "shared": True, "timeout": 60}
-        async with Node(replicate(Clock), **options), Node(clock := replicate(Clock), **options):
-            await clock.now()
+class Orders:
+    def __init__(self):
+        self.ids = []
 
-    asyncio.run(run())
-    assert caplog.text.count(f"Clock.now ({__file__}:{Clock.now.__code__.co_firstlineno + 1}) refers to the clock") == 1
+    def place(self):
+        self.ids.append(uuid4().hex)
+
+    def add(self, given):
+        self.ids.append(given)
+
+    @ostraka.read
+    def count(self):
+        return len(self.ids) if time.time() else 0
+
+
+@pytest.mark.medium
+async def test_new_calls_are_refused_and_stored_ones_are_repeated(tmp_path, monkeypatch):
+    line = Orders.place.__code__.co_firstlineno + 1
+    async with ostraka.Node(orders := ostraka.replicate(Orders), data_dir=tmp_path):
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(Definition, "refusal_of", lambda *_: "")
+            await orders.place()
+        monkeypatch.setattr("ostraka.embed.node._save_objects", lambda *_: None)  # As in a crash.
+    async with ostraka.Node(orders := ostraka.replicate(Orders), data_dir=tmp_path) as node:
+        for caller in (orders, ostraka.replicate(Orders, client=node.client())):
+            with pytest.raises(ConfigurationError, match=rf"not called, since Orders.place \(.*:{line}\) uses random"):
+                await caller.place()
+            await caller.add("given")
+        assert await orders.count() == 3

@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
-from enum import Enum
 
 import pytest
 
@@ -83,22 +82,9 @@ def test_older_members_get_no_corrections(tmp_path, monkeypatch):
         monkeypatch.setattr(Feature.TYPED_CALLS, "version", 1000)
         echo = ostraka.replicate(Echo)
         async with ostraka.Node(echo, data_dir=tmp_path):
-            assert await echo.untyped((Decimal(1), 2)) == ["1", 2]
-            assert (await echo.typed(TWICE, Price(1)))[0].timestamp() == TWICE.timestamp()
-
-    asyncio.run(main())
-
-
-def test_a_value_that_loses_no_field_is_not_refused(tmp_path):
-    class Cash(Payment):
-        pass
-
-    async def main():
-        echo = ostraka.replicate(Echo)
-        async with ostraka.Node(echo, data_dir=tmp_path):
-            assert await echo.untyped([Payment(1), Enum("Size", "S").S]) == [{"cents": 1}, 1]
-            await echo.pay(Cash(1))
-            assert [each.cents for each in await echo.pay({"cents": 2, "note": ""})] == [1, 2]
+            with pytest.raises(TypeError, match="beside old members, the argument `value` would arrive changed"):
+                await echo.untyped((Decimal(1), 2))
+            assert await echo.untyped(["1", 2]) == ["1", 2]
 
     asyncio.run(main())
 
@@ -127,7 +113,12 @@ accounts = ostraka.blocking.replicate(Accounts)
 with ostraka.blocking.Node(accounts, data_dir=sys.argv[1], timeout=30) as node:
     node.wait_until_ready()
     for key in (uuid.UUID(int=1), datetime.date(2020, 1, 1), decimal.Decimal(1)):
-        receipt, zone = accounts.deposit(key, datetime.datetime.now(zoneinfo.ZoneInfo("Asia/Tokyo")))
+        now = datetime.datetime.now(zoneinfo.ZoneInfo("Asia/Tokyo"))
+        try:
+            receipt, zone = accounts.deposit(key, now)
+        except TypeError as error:
+            print(error, file=sys.stderr)
+            receipt, zone = accounts.deposit(key := str(key), now)
         print(receipt, *accounts.balance(key))
     print(zone)
 """
@@ -140,7 +131,7 @@ with ostraka.blocking.Node(accounts, data_dir=sys.argv[1], timeout=30) as node:
     [("77ad1288", "{{'balance': {}}}", ["str"] * 3), ("8eb561a8", "Receipt(balance={})", ["UUID", "date", "Decimal"])],
 )
 @needs_rocksdb
-def test_objects_get_arguments_without_annotation_as_in_their_release(release, receipt, kinds, tmp_path):
+def test_objects_keep_the_types_of_their_keys_or_refuse_the_call(release, receipt, kinds, tmp_path):
     def run(source):
         command, variables = [sys.executable, "-c", ACCOUNTS, tmp_path / "data"], os.environ | {"PYTHONPATH": source}
         return subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
@@ -148,4 +139,4 @@ def test_objects_get_arguments_without_annotation_as_in_their_release(release, r
     for balance, root in ((100, check_out(release, tmp_path, "src")), (200, ROOT), (300, ROOT)):
         *lines, zone = (done := run(root / "src")).stdout.splitlines()
         assert lines == [f"{receipt.format(balance)} {balance} {kind}" for kind in kinds]
-    assert zone == "Asia/Tokyo" and done.stderr.count("deposit gets a UUID without annotation in `key`") == 1
+    assert zone == "Asia/Tokyo" and done.stderr.count("`key` would arrive changed") == kinds.count("str")

@@ -69,15 +69,20 @@ class Difference(NamedTuple):
         )
 
 
-def differences(before: Any, after: Any, types: Types, path: Steps = ()) -> Iterator[Difference]:
-    """The smallest parts in which a decoded copy differs from its original."""
+def differences(
+    before: Any, after: Any, types: Types, path: Steps = (), is_strict: bool = False
+) -> Iterator[Difference]:
+    """The smallest parts in which a decoded copy differs from its original.
+
+    `is_strict`: a part without annotation differs even from an equal value of its base class, as a StrEnum does.
+    """
     if is_plainly_same(before, after):
         return
-    is_comparable = type(before) is type(after) or _may_be_converted(before, after, types)
-    if is_comparable and (parts := _paired_parts(before, after, types)) is not None:
+    is_comparable = type(before) is type(after) or _may_be_converted(before, after, types, is_strict)
+    if is_comparable and (parts := _paired_parts(before, after, types, is_strict)) is not None:
         for step, one, other, declared in parts:
-            yield from differences(one, other, declared, (*path, step))
-    elif not (is_comparable and _has_same_contents(before, after, types)):
+            yield from differences(one, other, declared, (*path, step), is_strict)
+    elif not (is_comparable and _has_same_contents(before, after, types, is_strict)):
         yield Difference(path, before, after, types)
 
 
@@ -150,19 +155,23 @@ def with_part(value: Any, path: Steps, part: Any) -> Any:
     return value
 
 
-def _may_be_converted(before: Any, after: Any, types: Types) -> bool:
+def _may_be_converted(before: Any, after: Any, types: Types, is_strict: bool) -> bool:
     """True if a value may return with another class, because it lacks its declared one."""
     classes = classes_of(types)
     if fields_of(type(before)) is not None:  # Pydantic has a class for `Box[int]`, and another one for `Box`.
         return getattr(after, "__pydantic_generic_metadata__", {}).get("origin") is type(before)
     if type(before) in classes:
         return isinstance(before, Enum) and type(after) not in classes  # Pydantic's `use_enum_values`.
+    if is_strict and Any in classes:
+        return False
     if any(kind is Any or (isabstract(kind) and isinstance(before, kind)) for kind in classes):
         return isinstance(before, type(after)) and not is_standard(before)  # Such as a StrEnum, which equals its str.
     return True
 
 
-def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str | int, Any, Any, Types]] | None:
+def _paired_parts(
+    before: Any, after: Any, types: Types, is_strict: bool
+) -> Iterable[tuple[str | int, Any, Any, Types]] | None:
     """The direct parts of both values, with their steps and types. None: they must be compared as a whole."""
     if (fields := fields_of(type(after))) is not None:
         declared = {name: field.types for name, field in fields.items()}
@@ -184,7 +193,7 @@ def _paired_parts(before: Any, after: Any, types: Types) -> Iterable[tuple[str |
     if isinstance(before, dict) and isinstance(after, dict) and len(before) == len(after):
         keys = _in_order_of(after, before)
         key_types = item_types(types, of_keys=True)
-        if any(any(differences(one, other, key_types)) for one, other in zip(keys, after, strict=True)):
+        if any(any(differences(one, other, key_types, (), is_strict)) for one, other in zip(keys, after, strict=True)):
             return None
         before, after = [before[key] for key in keys], list(after.values())
     if isinstance(before, SEQUENCES + SETS) and isinstance(after, SEQUENCES) and len(before) == len(after):
@@ -205,11 +214,11 @@ def _in_order_of(
     return sorted(items, key=lambda item: positions.get(key(item), 0))
 
 
-def _has_same_contents(before: Any, after: Any, types: Types) -> bool:
+def _has_same_contents(before: Any, after: Any, types: Types, is_strict: bool) -> bool:
     if isinstance(before, SEQUENCES + SETS) and isinstance(after, SETS):
         if all(isinstance(item, Hashable) for item in before) and after == set(before):
-            return not any(differences(_in_order_of(after, set(before)), list(after), types))
-        return not any(differences(sorted(before, key=_as_json), sorted(after, key=_as_json), types))
+            return not any(differences(_in_order_of(after, set(before)), list(after), types, (), is_strict))
+        return not any(differences(sorted(before, key=_as_json), sorted(after, key=_as_json), types, (), is_strict))
     if isinstance(after, (dict, *SEQUENCES)):
         return False
     if isinstance(before, datetime | time) and isinstance(after, datetime | time):

@@ -40,7 +40,6 @@ from ostraka.embed.classes.definition import (
     error_of,
     failure_of,
     fits_future,
-    warn_once,
 )
 from ostraka.embed.deploying.comparison import ObjectComparison
 from ostraka.embed.deploying.deploys import RETRY_PAUSE as RETRY_PAUSE
@@ -253,21 +252,15 @@ class CallQueue:
             self._is_plain = is_old or self.application.executor.has_plain_calls
 
     def _fitted(self, method: Method, call: bytes) -> bytes:
-        """The form of a call for this cluster. Reads need the same, or they would miss what writes have stored.
-
-        Raises TypeError. Objects that have always got plain calls refuse none.
-        """
+        """Return the call if its arguments arrive unchanged in this cluster. Raises TypeError."""
         if not isinstance(call, CorrectedCall):
             return call
-        if call.refusal and not self._is_plain:
-            raise TypeError(f"{method.full_name} was not called: {call.refusal}")
-        if call.refusal:
-            warn_once(f"{method.full_name}: {call.refusal}")
-        if method.reads or Feature.TYPED_CALLS.is_in(self._version):  # No other member decodes a read.
-            return call.plain if self._is_plain or not self._may_have_types else bytes(call)
-        if call.plain != call.uncorrected:
-            warn_once(f"with PBFT or beside older members, arguments of {method.full_name} lose their time zones")
-        return call.uncorrected
+        if not method.reads and not Feature.TYPED_CALLS.is_in(self._version):  # No other member decodes a read.
+            raise TypeError(f"{method.full_name}: with PBFT or beside old members, {call.refusal}")
+        # A read must not get exact keys where earlier writes have stored plain ones.
+        if call.plain_refusal and (self._is_plain or not self._may_have_types):
+            raise TypeError(f"{method.full_name}: with PBFT or old objects, {call.plain_refusal}")
+        return bytes(call)
 
     def _fitting_calls(self, calls: list[Call]) -> Iterator[Call]:
         for definition, method, encoded, promise in calls:

@@ -17,13 +17,14 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.session import ClusterSession
 from ostraka.embed.calling.calls import MAX_WAITING_CALLS, RETRY_PAUSE, Call, deliver
 from ostraka.embed.calling.relay import RESULTS_LOST
-from ostraka.embed.classes.definition import CorrectedCall, encode
+from ostraka.embed.classes.definition import CHANGED_ARGUMENT, CorrectedCall, encode
 from ostraka.embed.replica.results import decode_results
 from ostraka.errors import (
     ConfigurationError,
     OstrakaError,
     OutcomeUnknown,
     Overloaded,
+    Refused,
     SessionExpired,
     TimedOut,
     Unavailable,
@@ -77,8 +78,6 @@ class RemoteQueue:
             raise Overloaded(f"{MAX_WAITING_CALLS} calls wait for the cluster already; try again later")
         request = etcd.ObjectCallRequest(call=bytes(encoded), parameters=encode(method.parameters))
         if isinstance(encoded, CorrectedCall):
-            if encoded.refusal:
-                raise TypeError(f"{method.full_name} was not called: {encoded.refusal}")
             request.plain_call = b"" if encoded.plain == encoded else encoded.plain
         if level is not None:
             request.level = encode(level)
@@ -89,6 +88,11 @@ class RemoteQueue:
     def _ended(self, call: Call, task: asyncio.Task[Any]) -> None:
         self._open -= 1
         error = OutcomeUnknown("the client was closed during the call") if task.cancelled() else task.exception()
+        _, method, encoded, _ = call
+        if isinstance(encoded, CorrectedCall) and isinstance(error, Refused) and CHANGED_ARGUMENT in str(error):
+            error = TypeError(
+                f"{method.full_name}: with PBFT or old objects, {encoded.plain_refusal or encoded.refusal}"
+            )
         if error is None and task.result().results:
             deliver([call], decode_results(task.result().results), {})
         elif not call[3].done():

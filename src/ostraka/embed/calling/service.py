@@ -15,7 +15,7 @@ from ostraka.database.commands import CallObjects, Failure, Range, RegisterSessi
 from ostraka.database.features import Feature
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.calling.relay import results_of
-from ostraka.embed.classes.definition import Parameters
+from ostraka.embed.classes.definition import CHANGED_ARGUMENT, Parameters
 from ostraka.embed.replica.envelopes import Envelope, RawCall
 from ostraka.embed.replica.results import Results
 from ostraka.errors import ConfigurationError, NewerFormat, TimedOut
@@ -86,7 +86,7 @@ class ObjectService:
         """The call, the name of its object, and its level. Every member must be able to open the envelope."""
         has_types = Feature.TYPED_CALLS.works_with(self._member.group.byzantine)
         is_plain = self._queue.application.executor.has_plain_calls or not has_types
-        encoded = request.plain_call if request.plain_call and is_plain else request.call
+        encoded = request.call
         try:
             call = msgspec.msgpack.decode(encoded, type=RawCall)
             for part in (encoded, call.corrections or encode(None)):
@@ -95,8 +95,8 @@ class ObjectService:
             level = msgspec.msgpack.decode(request.level, type=ReadLevel) if request.level else None
         except (ValueError, TypeError, RecursionError) as error:
             raise CallRefused((Status.INVALID_ARGUMENT, "ostraka: the call can't be decoded"), str(error)) from None
-        if request.client and not has_types:
-            encoded = encode((call.key, call.arguments))  # The form in which the member's own program writes.
+        if (request.plain_call and is_plain) or (call.corrections and request.client and not has_types):
+            raise CallRefused((Status.INVALID_ARGUMENT, f"ostraka: {CHANGED_ARGUMENT}"))  # As in `CallQueue._fitted`.
         calls = EXACT + encode([msgspec.Raw(encoded)])
         envelope = Envelope(calls, {call.key: parameters}, "", True, request.client, request.number, request.acked)
         return envelope, call.key.rpartition(".")[0], level or ReadLevel(Consistency.LINEARIZABLE)

@@ -1,7 +1,7 @@
 """Definitions of replicated classes: their methods become commands, and the attributes of an object are its state.
 
-All values are encoded with msgpack. Annotations tell the types to decode. Without one, an argument or a result must be
-plain data (numbers, strings, bytes, lists, dicts). A call has corrections for the types and zones that msgpack loses.
+All values are encoded with msgpack. Annotations tell the types to decode. A call has corrections for the standard types
+and zones that msgpack loses. If an argument would still arrive changed, the call is refused.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import copy
 import decimal
 import functools
 import inspect
-import logging
 import re
 import sys
 import traceback
@@ -24,6 +23,7 @@ import msgspec
 
 from ostraka.embed.classes.class_code import ClassCode
 from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.outside_inputs import InputSearch
 from ostraka.embed.classes.reach import reached_values
 from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.state.order import declares_set, in_order
@@ -43,6 +43,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have more, to store its arguments.
 
 CORRECTED: Final = "+"  # Follows the name of the method in a call with corrections.
+CHANGED_ARGUMENT: Final = "an argument would arrive changed: annotate it with exact classes, and give times in UTC"
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
@@ -67,9 +68,9 @@ class Replies(msgspec.Struct, Generic[R], frozen=True, array_like=True, gc=False
 class CorrectedCall(bytes):
     """An encoded call with corrections for its arguments. Members know it since command version 13."""
 
-    uncorrected: bytes  # The call for older members.
     plain: bytes  # The call without corrections of parts that have no annotation.
-    refusal: str  # The reason why an argument would lose fields; empty: none would.
+    refusal: str  # The error message for a cluster that takes no corrections.
+    plain_refusal: str  # The same for one that takes only those of `plain`; empty: they are all.
 
 
 def _correct_arguments(call: Any) -> None:
@@ -156,7 +157,7 @@ class Method:
         return msgspec.Raw(encode(result))
 
     def encode_call(self, arguments: tuple[Any, ...], named: Mapping[str, Any]) -> bytes:
-        """Encode a call. Raises TypeError if the arguments don't fit the method."""
+        """Encode a call. Raises TypeError if the arguments don't fit the method, or would arrive changed."""
         if named or len(arguments) != self._count:
             bound = self._signature.bind(*arguments, **named)
             bound.apply_defaults()
@@ -177,35 +178,33 @@ class Method:
         return encoded
 
     def _with_corrections(self, arguments: tuple[Any, ...], decoded: tuple[Any, ...], encoded: bytes) -> bytes:
-        """Add corrections to a call.
-
-        Parts that other members can't build, such as an enum without annotation, arrive as msgpack decodes them.
-        """
+        """Add corrections to a call. Raises TypeError for a part that needs a class which other members may lack."""
         changes: list[Difference] = []
         for position, types in enumerate(self._argument_types):
-            changes += differences(arguments[position], decoded[position], types, (position,))
+            changes += differences(arguments[position], decoded[position], types, (position,), is_strict=True)
         if not changes:
             return encoded
+        for change in changes:
+            if not _can_be_corrected(change):
+                raise TypeError(self._refusal(change))
 
         def with_parts(parts: list[Difference]) -> bytes:
             return encode((self.key + CORRECTED, arguments, encode_corrections(parts))) if parts else encoded
 
-        corrections = [change for change in changes if _can_be_corrected(change)]
-        declared = [correction for correction in corrections if is_declared(correction)]
-        call = CorrectedCall(with_parts(corrections))
-        call.uncorrected, call.plain = encoded, bytes(call) if declared == corrections else with_parts(declared)
-        call.refusal = next((str(change) for change in changes if _loses_fields(change)), "")
-        for form in {call, call.plain}:
-            self._decode_call(form)  # A call that can't be decoded would stop all members.
-        for change in changes:
-            if not is_declared(change) and type(change.before) is not tuple:
-                name = [*self._signature.parameters][int(change.path[0])]
-                before, after = type(change.before).__name__, type(change.after).__name__
-                warn_once(
-                    f"{self.full_name} gets a {before} without annotation in `{name}`. It may arrive as {after}, "
-                    f"depending on the cluster's age and engine: declare it as {before} or as {after}"
-                )
+        undeclared = [change for change in changes if not is_declared(change)]
+        call = CorrectedCall(with_parts(changes))
+        call.plain = with_parts([*filter(is_declared, changes)]) if undeclared else bytes(call)
+        call.refusal = self._refusal(changes[0])
+        call.plain_refusal = self._refusal(undeclared[0]) if undeclared else ""
+        self._decode_call(call)  # A call that can't be decoded would stop all members.
         return call
+
+    def _refusal(self, change: Difference) -> str:
+        name = [*self._signature.parameters][int(change.path[0])]
+        reason = str(change)
+        if not is_declared(change):
+            reason = f"annotate its {type(change.before).__name__} with exact classes, or convert it before the call"
+        return f"the argument `{name}` would arrive changed: {reason}; nothing was done"
 
     def default_of(self, name: str) -> Any:
         """A copy of a parameter's default. Raises TypeError if it has none."""
@@ -244,16 +243,6 @@ def _can_be_corrected(difference: Difference) -> bool:
     except ValueError:
         return False
     return fields_of(type(difference.after)) is None  # A method that declares a class must not get a dict.
-
-
-def _loses_fields(difference: Difference) -> bool:
-    own, declared = (fields_of(type(value)) for value in (difference.before, difference.after))
-    return own is not None and declared is not None and not own.keys() <= declared.keys()
-
-
-@functools.lru_cache(maxsize=1024)
-def warn_once(text: str) -> None:
-    logging.getLogger("ostraka.server").warning("%s", text)
 
 
 def _with_positions(function: Callable[..., Any], named: Sequence[str]) -> Callable[..., Any]:
@@ -301,6 +290,7 @@ class Definition(StateFormat):
             raise ConfigurationError(f"{cls.__name__} has no public methods that could be called")
         if "at" in self.methods:
             raise ConfigurationError(f"{cls.__name__}.at needs another name: `at` chooses the level of reads")
+        self._outside_inputs: dict[str, str] | None = None
         super().__init__(cls)
 
     @functools.cached_property
@@ -327,6 +317,25 @@ class Definition(StateFormat):
         return reached_values(
             self.code, ["__init__", *[name for name, method in self.methods.items() if not method.reads]]
         )
+
+    def refusal_of(self, method: Method) -> str:
+        """The reason why new calls of a method are refused; "" if they are not."""
+        if found := self.find_outside_inputs().get(method.name):
+            return (
+                f"{method.full_name} was not called, since {found}. Each member would get another value, and again "
+                "after a restart: pass it as an argument, or mark a method that changes nothing with @ostraka.read; "
+                "see docs/use/embedding.md#rules-for-replicated-classes"
+            )
+        return ""
+
+    def find_outside_inputs(self) -> dict[str, str]:
+        """The location at which each write uses the clock or random numbers, by its name; "" if it does not."""
+        if self._outside_inputs is None:
+            search = InputSearch(self.restore(self.initial), self.code.loaded)
+            initial = search.in_constructor()
+            writes = [name for name, method in self.methods.items() if not method.reads]
+            self._outside_inputs = {name: search.in_method(name) or initial for name in writes}
+        return self._outside_inputs
 
     def modules(self) -> set[str]:
         return self.code.loaded.modules

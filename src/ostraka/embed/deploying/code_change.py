@@ -271,7 +271,7 @@ class CodeChange:
         has_other_results = stop.position == active.position and stop.checksum != replayed.checksum
         if not is_explicit and (has_other_results or replayed.executor.has_other_outcome):
             self._refuse_objects(
-                active, ValueError("it gives other results to their calls, so correct only the storing")
+                active, ConfigurationError("it gives other results to their calls, so correct only the storing")
             )
             return None
         return self._exported(active, replayed)

@@ -14,6 +14,7 @@ from typing import Final
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.deploy_context import DeployContext
 from ostraka.embed.replica.checkpoints import Checkpoint
+from ostraka.embed.state.error_texts import without_values
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 
 log = logging.getLogger("ostraka.server")
@@ -29,8 +30,9 @@ class TrialState(Enum):
 def load_failure(active: ActiveCode, error: Exception) -> OstrakaError:
     kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
     return kind(
-        f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-        f"code {active.code.name}: start that again, or correct this one; see docs/use/changing-classes.md#edits"
+        f"this code can't load the replicated objects ({type(error).__name__}: {without_values(error)}). They stay "
+        f"with the code {active.code.name}: start that again, or correct this one; "
+        "see docs/use/changing-classes.md#edits"
     )
 
 

@@ -14,6 +14,7 @@ from ostraka.embed.classes.program import Program
 from ostraka.embed.replica.envelopes import Unfit, adapted_calls, unpack
 from ostraka.embed.replica.mode import Mode, Rules
 from ostraka.embed.replica.signals import is_from_signal
+from ostraka.embed.state.error_texts import without_values
 
 MALFORMED: Final = msgspec.DecodeError, UnicodeDecodeError, RecursionError
 
@@ -36,13 +37,15 @@ class CallDecoder:
             is_bad_argument = can_continue and not (isinstance(error, MemoryError) or is_from_signal(error))
             if not (is_bad_argument or isinstance(error, MALFORMED)):
                 raise
+            signatures = signatures_in(encoded).difference(self._program.signatures.items())
+            reason = ", ".join(sorted(ascii(key) for key, _ in signatures)) or without_values(error)
             unknown = UnknownMethods(
                 "another program of this cluster has called a method that this one does not have, or with other "
-                f"arguments ({error}): start the same program as there. Before you remove a method, end its calls, and "
-                "stop each member cleanly; nothing was changed"
+                f"arguments ({reason}): start the same program as there. Before you remove a method, end its calls, "
+                "and stop each member cleanly; nothing was changed"
             )
-            unknown.signatures = signatures_in(encoded).difference(self._program.signatures.items())
-            raise unknown from error
+            unknown.signatures = signatures
+            raise unknown from None
 
     def decode(self, encoded: bytes) -> list[Any]:
         if self._mode.active_code and encoded.startswith(ENVELOPE):

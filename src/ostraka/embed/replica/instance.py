@@ -6,8 +6,9 @@ import logging
 from typing import Any, Final
 from zlib import crc32
 
-from ostraka.embed.classes.definition import Definition, failure_of
+from ostraka.embed.classes.definition import Definition
 from ostraka.embed.replica.signals import is_from_signal
+from ostraka.embed.state.error_texts import without_values
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 
@@ -38,7 +39,9 @@ class ReplicatedObject:
             raise
         except Exception as error:  # noqa: BLE001 - this runs the user's `__getstate__` and `__setstate__`.
             is_first = not self.mistake
-            self.mistake = str(error if isinstance(error, ConfigurationError) else failure_of(error))
+            self.mistake = without_values(error)
+            if not isinstance(error, ConfigurationError):
+                self.mistake = f"{type(error).__name__}: {self.mistake}"
             if is_first:
                 self._report(self.mistake)
             return None

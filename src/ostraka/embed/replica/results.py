@@ -28,15 +28,16 @@ MAX_STORED_BYTES: Final = 1 << 20  # The same in a checkpoint.
 RESULTS_OVERHEAD_BYTES: Final = 400  # The memory for the results of a request, beside their encoded form.
 
 
-def copy_of(method: Method, result: Any, encoded: Any, is_plain: bool) -> Any:
+def copy_of(method: Method, result: Any, encoded: Any, is_plain: bool, is_strict: bool = True) -> Any:
     """A copy of a result, through which its caller can't change the state.
 
     `is_plain`: parts without annotation stay as msgpack decodes them. So do parts that can't be copied.
+    `is_strict`: see `differences`.
     """
     decoded = method.decode_result(encoded)
     if is_plainly_same(result, decoded):
         return decoded
-    for difference in list(differences(result, decoded, method.result_types)):
+    for difference in list(differences(result, decoded, method.result_types, (), is_strict)):
         if is_declared(difference) or not is_plain:
             with suppress(TypeError, copy.Error):
                 if not any(differences(difference.before, part := copy.deepcopy(difference.before), difference.types)):
@@ -92,8 +93,13 @@ class Results(msgspec.Struct, array_like=True, gc=False):
         """See `LocalResults.add`. Without an exact copy, the caller decodes the reply by its annotation."""
         try:
             decoded = method.decode_result(encoded)
-            if not is_plainly_same(result, decoded) and any(differences(result, decoded, method.result_types)):
-                self.tagged[position] = encode_tagged(copy_of(method, result, encoded, False), method.module)
+            for is_strict in (True, False):  # A subclass of dict can't be tagged, but the other parts can.
+                if not any(differences(result, decoded, method.result_types, (), is_strict)):
+                    break
+                with suppress(TypeError):
+                    exact = copy_of(method, result, encoded, False, is_strict)
+                    self.tagged[position] = encode_tagged(exact, method.module)
+                    break
         except BaseException as error:
             if isinstance(error, MemoryError) or is_from_signal(error):
                 raise

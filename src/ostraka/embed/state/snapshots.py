@@ -18,6 +18,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 
 from ostraka.embed.state import ForeignAttribute
+from ostraka.embed.state.error_texts import without_values
 from ostraka.embed.state.fields import keep_foreign_fields, restore_own_fields
 from ostraka.embed.state.layouts import Layout, declared_parts
 from ostraka.embed.state.order import declares_set, in_order
@@ -244,7 +245,8 @@ class StateFormat:
             return convert(name, value)
         except msgspec.ValidationError as error:
             raise ConfigurationError(
-                f"{self.cls.__name__}.{name} has another type than its annotation or its initial value: {error}"
+                f"{self.cls.__name__}.{name} has another type than its annotation or its initial value: "
+                f"{without_values(error)}"
             ) from None
 
     def _attributes(self, instance: Any) -> dict[str, Any]:

@@ -1,0 +1,27 @@
+"""Descriptions of the errors of storing and loading, for logs and findings. They quote no stored value."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from typing import Final
+
+from ostraka.errors import OstrakaError
+from ostraka.model.shapes import TooDeep
+
+_NAME_ONLY_TYPES: Final = (OstrakaError, TooDeep, TypeError, AttributeError, NameError, ImportError)
+# The parts of the messages of msgspec, enum and zoneinfo that name only types, fields and zones.
+_SAFE_PARTS: Final = re.compile(
+    r"Expected `[^`]*`(?:, got `\w+`)?|Object missing required field `\w+`|Invalid enum value|not a valid [\w.]+"
+    r"|No time zone found with key [\w/+-]+|at `\$[^`]*`"
+)
+
+
+def without_values(error: BaseException) -> str:
+    """The message of an error if it has only names. Otherwise its safe parts, or the line that has raised it."""
+    if isinstance(error, _NAME_ONLY_TYPES):
+        return str(error)
+    if parts := [part for text in error.args if isinstance(text, str) for part in _SAFE_PARTS.findall(text)]:
+        return " ".join(parts)
+    frames = traceback.extract_tb(error.__traceback__)
+    return f"raised at {frames[-1].filename}:{frames[-1].lineno}" if frames else "its text may quote data"

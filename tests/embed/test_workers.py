@@ -88,16 +88,25 @@ def test_with_pbft_a_method_gets_the_same_arguments_from_each_process(tmp_path):
     options = {"name": "a", "data_dir": tmp_path / "data", "consensus": "pbft", "shared": True, "timeout": 60, **keys}
     times = datetime(2030, 1, 1), datetime(2030, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"))
 
+    async def outcome(method, *arguments):
+        try:
+            return await method(*arguments)
+        except TypeError as error:
+            assert "would arrive changed" in str(error)
+            return "refused"
+
     async def run():
         own, worker = replicate(Mirror), replicate(Mirror)
         async with Node(own, **options) as node, Node(worker, **options):
             callers = own, worker, replicate(Mirror, client=node.client())
             for visit in [Visit(each, {1}) for each in times]:
                 for anything in (7, (1, 2), {3}, UUID(int=4), visit.at, {"key": [b"x"]}):
-                    assert len({await each.write(visit, anything) for each in callers}) == 1
-                    assert len({await each.look(visit, anything) for each in callers}) == 1
+                    read = repr((visit, anything)) if type(anything) in (int, dict) else "refused"
+                    written = read if visit.at.tzinfo is None else "refused"
+                    assert {await outcome(each.write, visit, anything) for each in callers} == {written}
+                    assert {await outcome(each.look, visit, anything) for each in callers} == {read}
             await node.close()
-            assert await worker.write(visit, 7)
+            assert await worker.write(Visit(times[0], {1}), 7)
 
     asyncio.run(run())
 

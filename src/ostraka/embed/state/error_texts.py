@@ -10,10 +10,11 @@ from ostraka.errors import OstrakaError
 from ostraka.model.shapes import TooDeep
 
 _NAME_ONLY_TYPES: Final = (OstrakaError, TooDeep, TypeError, AttributeError, NameError, ImportError)
-# The parts of the messages of msgspec, enum and zoneinfo that name only types, fields and zones.
+# The parts of the messages of msgspec, enum, zoneinfo and `Unfit` that have only names.
 _SAFE_PARTS: Final = re.compile(
     r"Expected `[^`]*`(?:, got `\w+`)?|Object missing required field `\w+`|Invalid enum value|not a valid [\w.]+"
     r"|No time zone found with key [\w/+-]+|at `\$[^`]*`"
+    r"|can't execute [\w.]+:|it has no such method|it (?:has no parameter|needs the argument) `\w+`"
 )
 
 

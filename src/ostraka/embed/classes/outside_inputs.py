@@ -222,7 +222,8 @@ def _without_locals(scope: dict[str, Any], code: CodeType) -> dict[str, Any]:
 def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[dis.Instruction, Any, Any]]:
     """Each load of a variable or an attribute, with the attribute's owner and the value. None: it is unknown."""
     steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
-    module = value = None
+    module = None
+    value: Any = None
     for at, step in enumerate(steps):
         owner, value = value, None
         if step.opname == "IMPORT_NAME":

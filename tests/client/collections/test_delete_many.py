@@ -116,6 +116,19 @@ def test_a_selection_that_looks_like_a_slip_is_refused(visits, caplog):
     assert visits.count() == ROWS and not caplog.messages
 
 
+def test_a_bound_with_a_zone_is_refused_for_rows_without_one(client):
+    @dataclass
+    class Login:
+        id: int
+        time: datetime
+
+    logins = client.collection("orders", Login, key="id", indexes=["time"])
+    logins.put_many(Login(day, datetime(2026, 1, day)) for day in (1, 2))
+    with pytest.raises(ValueError, match="time zone"):
+        logins.delete_many(index="time", end="2025-01-01T00:00:00Z")
+    assert logins.delete_many(index="time", end=datetime(2026, 1, 2)) == 1
+
+
 def test_rows_that_change_meanwhile_are_deleted_only_if_they_are_still_selected(visits, before_commit):
     async def change():
         rows = visits._wrapped

@@ -509,8 +509,11 @@ def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("setting", ["", "settings.consensus=pbft", "initialClusterState=new"])
 def test_pods_join_and_restore_by_themselves_where_they_can(setting: str) -> None:
-    variables = pods("--set", f"backups.claim=shared,{setting}")[0].variables
+    member = pods("--set", f"backups.claim=shared,{setting}")[0]
+    variables = member.variables
     assert variables.get("OSTRAKA_AWAIT_RESTORE") == (None if setting else "true")
+    if "pbft" not in setting:  # That needs keys.
+        assert configure(member.arguments[1:], variables)[0].restores_backups
     assert variables.get("OSTRAKA_AUTO_RESTORE", "false") == "false"
     variables = pods("--set", f"backups.claim=shared,backups.autoRestore=true,{setting}")[0].variables
     assert variables["OSTRAKA_AUTO_JOIN"] == variables["OSTRAKA_AUTO_RESTORE"] == ("false" if setting else "true")

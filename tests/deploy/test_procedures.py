@@ -74,6 +74,7 @@ def test_the_image_starts_with_its_documented_command_and_keeps_its_data(tmp_pat
         docker.add_argument(name)
     options = docker.parse_args(run[2:])
     assert build == ["docker", "build", "-f", "deploy/Containerfile", "-t", options.image, "-t", build[-2], "."]
+    assert options.p.startswith("127.0.0.1:"), "the node has neither TLS nor users"
     volume, port = options.v.partition(":")[2], options.p.rpartition(":")[2]
     assert [volume, "/tmp"] == image_instructions("VOLUME")
     variables = {name: value.replace(volume, str(tmp_path / "volume")) for name, value in image_variables().items()}

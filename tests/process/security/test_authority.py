@@ -223,7 +223,8 @@ def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes, monkeypat
         nodes.kill(N1)
         shutil.rmtree(f"{N1}/data")
         for file in (own, admin):
-            file.write_text(newest if file == holder else "")
+            file.unlink(missing_ok=True)
+        holder.write_text(newest)
         method(nodes)
 
     def assert_revoked():

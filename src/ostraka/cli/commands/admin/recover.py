@@ -38,7 +38,7 @@ from ostraka.server.process.membership.growth import NO_ADDRESS
 from ostraka.server.process.ownership import owned_like
 from ostraka.sharding.commands import ALL_KEYS
 from ostraka.storage.disk import LOCK
-from ostraka.system.users import ROOT, is_root
+from ostraka.system.users import ROOT, is_root, make_private_directory
 from ostraka.text import printable
 from ostraka.transport.urls import WORKERS_LOCK
 
@@ -223,7 +223,7 @@ class _Saved(msgspec.Struct):
 
 def _save_all(recovered: Recovered, directory: Path) -> _Saved:
     """Write a backup of each sharded keyspace and bucket, and print how to restore it. Raises StorageError, OSError."""
-    directory.mkdir(parents=True, exist_ok=True)
+    make_private_directory(directory, parents=True)
     saved = _Saved()
     _save_keyspaces(recovered, directory, saved)
     for group in recovered.unlisted_groups():

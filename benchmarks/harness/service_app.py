@@ -93,7 +93,7 @@ def open_store(name: str, address: str) -> Any:
             return SqlStore(with_postgresql(address))
         case "directory":
             db = ostraka.connect(address)
-            return db.collection("bookings", Booking, key="seat", indexes=["guest"], values="exact")
+            return db.collection("bookings", Booking, key="seat", indexes=["guest"])
     raise ValueError(f"there is no store {name}")
 
 

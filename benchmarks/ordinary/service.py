@@ -98,7 +98,7 @@ def call_often(function: Callable[[int], object], threads: int) -> dict[str, obj
 
 
 def book_and_find(directory: str, threads: int) -> None:
-    bookings = connect(directory).collection("bookings", Booking, key="seat", indexes=["guest"], values="exact")
+    bookings = connect(directory).collection("bookings", Booking, key="seat", indexes=["guest"])
 
     def book(seat: int) -> None:
         bookings.insert(Booking(seat=seat, guest=f"guest {seat // SEATS_OF_GUEST}"))

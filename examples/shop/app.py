@@ -56,13 +56,13 @@ class Mail:
 
 
 client = AsyncClient()  # The client reads OSTRAKA_CLIENT_CONFIG or OSTRAKA_ENDPOINTS.
-products = client.collection("products", Product, key="name", values="exact")
-orders = client.collection("orders", Order, key="id", indexes=["customer"], values="exact")
+products = client.collection("products", Product, key="name")
+orders = client.collection("orders", Order, key="id", indexes=["customer"])
 # A simulated bank, outside of our transactions.
-payments = client.collection("payments", Payment, key="request", values="exact")
-outbox = client.collection("outbox", Mail, key="id", values="exact")
+payments = client.collection("payments", Payment, key="request")
+outbox = client.collection("outbox", Mail, key="id")
 mails = AsyncQueue(client, "mails", ttl=TTL)
-checkout = Saga("checkout", ttl=TTL, data_type=Purchase, values="exact")
+checkout = Saga("checkout", ttl=TTL, data_type=Purchase)
 
 
 @checkout.step

@@ -17,7 +17,6 @@ from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped, is_stopping
 from ostraka.client.threads import ThreadShare
-from ostraka.client.typed_json import Codec
 from ostraka.errors import (
     ConfigurationError,
     Interrupted,
@@ -76,11 +75,11 @@ class Run:
         steps: Mapping[str, StepDefinition],
         data_type: Any,
         thread: ThreadShare | None,
-        codec_class: type[Codec] = Codec,
+        is_exact: bool = False,
     ) -> None:
         types = {DATA: data_type} | {name: step.result_type for name, step in steps.items()}
         home = next((getattr(step.do, "__module__", "") for step in steps.values()), "")
-        self.values: Final = RecordValues(stored.key, types, home, codec_class)
+        self.values: Final = RecordValues(stored.key, types, home, is_exact)
         self.stored: Final = stored
         self._steps: Final = steps
         self._thread: Final = thread

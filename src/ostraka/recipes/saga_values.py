@@ -15,10 +15,11 @@ from msgspec.structs import replace
 
 from ostraka.client import typed_json
 from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.recomputed import RecomputedCodec
+from ostraka.client.typed_json.failures import reason_of
+from ostraka.client.typed_json.rules import dicts_for_records, json_of, refuse_outdated
 from ostraka.errors import ConfigurationError
 from ostraka.model.declarations import types_of
-from ostraka.model.differences import differences, is_same_data
+from ostraka.model.differences import differences
 from ostraka.model.shapes import Shape, field_names, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.saga_records import DATA, Progress
@@ -27,17 +28,20 @@ from ostraka.recipes.saga_records import DATA, Progress
 class RecordValues:
     """Reads and writes the values of one run with the classes of this program."""
 
-    def __init__(self, key: str, types: dict[str, Any], home: str, codec_class: type[Codec] = Codec) -> None:
-        """`types`: the annotations of the data and of each result. `home`: the module of the steps."""
+    def __init__(self, key: str, types: dict[str, Any], home: str, is_exact: bool = False) -> None:
+        """`types`: the annotations of the data and of each result. `home`: the module of the steps.
+
+        `is_exact`: the data is stored even if its class would correct it.
+        """
         self._key: Final = key
         self._types: Final = types
         self._home: Final = home
-        self._codec_class: Final = codec_class
+        self._is_exact: Final = is_exact
         self._codecs: Final[dict[str, Codec]] = {}  # Each step reads all earlier results.
 
     def _codec(self, name: str) -> Codec:
         if name not in self._codecs:
-            self._codecs[name] = self._codec_class(self._types.get(name, Any))
+            self._codecs[name] = Codec(self._types.get(name, Any))
         return self._codecs[name]
 
     # Writing.
@@ -48,6 +52,8 @@ class RecordValues:
             codec, converted = self._codec(DATA), typed_json.decode(typed_json.encode(data), self._types[DATA])
             try:
                 declared = codec.decode(codec.encode(data))
+                if isinstance(data, dict) and not self._is_exact:
+                    declared = converted  # A dict is the input of its class, which has not run yet.
                 must_convert = _lacks_classes(data, declared) or _models(data) - _models(declared)
                 if must_convert or not any(differences(data, declared, types_of(self._types[DATA]))):
                     data = declared  # Otherwise it is stored with the names of its types.
@@ -67,9 +73,10 @@ class RecordValues:
             json = codec.encode(value, replaced)
         except (TypeError, ValueError) as error:
             json, refusal = typed_json.encode(value), error
-        if refusal is None and isinstance(codec, RecomputedCodec):
-            value = _recomputed(value, codec.decode(json))
-            shape = Shape(value)
+        # A result is stored as it is: its step has had its effect, and no other result shows what was outdated before.
+        if refusal is None and name == DATA and codec.may_change_fields and not self._is_exact:
+            stored = json_of(self.value(progress, DATA)) if replaced else None
+            refuse_outdated(self._codec(DATA), json, stored, dicts_for_records(codec, value, json))
         is_exact = refusal is None and shape.is_restored(value, codec.decode(json))
         # A value keeps its encoding if that may hold fields of another version.
         if name in progress.tagged or not (is_exact or (replaced and _has_unknown_fields(codec, replaced))):
@@ -78,12 +85,10 @@ class RecordValues:
         if refusal is None and not is_exact and (models := _models(value)) and not _models(codec.decode(json)):
             raise TypeError(f"declare {min(models)} with data_type=, or annotate the step's result")
         if refusal is None:
-            if not is_exact:
-                codec.warn_if_changed(value, json)
             return _stored(progress, name, json)
         if self._types.get(name, Any) is Any:
             raise TypeError(f"{refusal}; declare its class with data_type=, or annotate the step's result")
-        raise refusal
+        raise (TypeError if isinstance(refusal, TypeError) else ValueError)(reason_of(refusal))
 
     def completed(self, progress: Progress) -> Progress:
         """A record with the defaults of new fields, so that all attempts see the same. Raises ConfigurationError."""
@@ -108,7 +113,7 @@ class RecordValues:
             return self._from_tagged(progress, name) if name in progress.tagged else self._from_json(progress, name)
         except Exception as error:  # noqa: BLE001 - classes and validators are the user's.
             what = f"has a result of {name} that does not fit its class" if name else "does not fit data_type"
-            raise ConfigurationError(f"{self._key} {what}; new fields need defaults: {error}") from None
+            raise ConfigurationError(f"{self._key} {what}; new fields need defaults: {reason_of(error)}") from None
 
     def _from_json(self, progress: Progress, name: str) -> Any:
         json = _json(progress, name)
@@ -140,14 +145,6 @@ def _stored(progress: Progress, name: str, json: bytes, tagged: bytes = b"", is_
         typed=[other for other in progress.typed if other != name] + [name] * is_typed,
         **({"data": plain} if name == DATA else {"results": progress.results | {name: plain}}),
     )
-
-
-def _recomputed(value: Any, decoded: Any) -> Any:
-    """The class's result, if it differs from a value in more than types. The names of types would keep assignments."""
-    is_changed = not all(
-        is_same_data(difference.before, difference.after) for difference in differences(value, decoded, (Any,))
-    )
-    return decoded if is_changed and not _lacks_classes(decoded, value) else value
 
 
 def _fits(value: Any, codec: Codec, json: bytes) -> bool:

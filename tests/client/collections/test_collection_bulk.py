@@ -168,15 +168,18 @@ def test_a_transaction_stores_all_rows_or_none(client):
 def test_an_older_class_keeps_fields_and_a_reused_object_damages_no_row(client):
     def reused():
         row = OlderGuest(0)
-        row.note = " "  # The class changes it, so the JSON depends on the stored row.
+        row.note = " "  # The class would change it, so the row is checked again in its transaction.
         for row.id in range(3):
             yield row
 
     guests_of(client).put_many(seated(3))
     older = client.collection("guests", OlderGuest, key="id")
     older.put_many(map(OlderGuest, range(3)))
-    with pytest.raises(PartlyStored, match="a new object for each row"):
+    with pytest.raises(PartlyStored, match="would change `note`"):
         older.put_many(reused())
+    assert client.collection("guests", OlderGuest, key="id", values="exact").put_many(reused()) == 3
+    assert [row.note for row in older.scan()] == [" "] * 3
+    older.put_many(map(OlderGuest, range(3)))
     assert list(guests_of(client).scan(index="seat")) == seated(3)
 
 

@@ -1,4 +1,4 @@
-"""Encoded keys have the order of their values, and the form that docs/use/collections.md specifies."""
+"""Encoded keys have the order of their values, and the form that docs/reference/collection-format.md specifies."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_message_shows_other_keys():
 
 
 def test_the_examples_of_the_specification():
-    page = (Path(__file__).parents[3] / "docs/use/collections.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/collection-format.md").read_text()
     examples = re.findall(r"^\| `(.+)` \| (json|number|time) \| `(.+)` \|$", page, re.MULTILINE)
     assert len(examples) >= 8
     for value, kind, key in examples:

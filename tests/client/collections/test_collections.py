@@ -210,11 +210,12 @@ def test_a_row_that_would_lose_a_value_is_refused(client):
         (Login(passwords=["a"]), r"secret at `\$.passwords\[0\]`"),
         (Visit(1, Login(key=b"a")), r"secret at `\$.login.key`"),
         (Visit(1, score=float("inf")), r"inf at `\$.score`"),
+        (Visit(1, Login(cache="a")), "Login.cache has exclude=True"),
     ):
         with pytest.raises(ValueError, match=reason):
             client.collection("visits", type(row), key="id").put(row)
     visits = client.collection("visits", Visit, key="id")
-    visits.insert(Visit(1, Login(id=2, cache="omitted on purpose")))
+    visits.insert(Visit(1, Login(id=2)))
     assert visits.get(1) == Visit(1, Login(id=2))
 
 
@@ -315,7 +316,7 @@ def test_row_and_index_agree_after_a_new_default_or_validator(client):
     second, _ = version(client, "name", kind="model", name=(Annotated[str, pydantic.AfterValidator(str.lower)], "eve"))
     assert [each.name for each in second.scan()] == ["ann", "BOB"]
     assert second.find(name="ann") + second.find(name="BOB") == list(second.scan())
-    second.rewrite("lower")
+    second.rewrite("lower", lambda row: type(row)(**dict(row)))
     assert ids(second.find(name="bob")) == [2] and ids(second.find(name="ann")) == [1]
     older.put(old(id=3))
     third, _ = version(client, "name", name=(str, "eve"), count=(int, 1))
@@ -514,13 +515,10 @@ def test_a_date_from_the_clock_stays_while_derived_fields_follow(client, declare
     today = date(2026, 3, 2)
     bill = bills.get(1)
     assert astuple(bill) == expected(1, 1)
-    bill.month, bill.sent = 12, date(2026, 3, 5)
     bills.put(bill)
+    bills.update(1, month=12, sent=date(2026, 3, 5))
     bills.rewrite("all")
     assert astuple(bills.get(1)) == expected(12, 5)
-    older, old = version(client, month=int, sent=date)
-    older.put(old(id=1, month=3, sent=first))
-    assert astuple(bills.get(1)) == expected(3, 1)
 
 
 def test_a_bound_may_be_between_two_values(client):
@@ -532,7 +530,7 @@ def test_a_bound_may_be_between_two_values(client):
 
 
 @pytest.mark.parametrize("declared", [[], ["total"]])
-def test_derived_fields_follow_each_change_of_one_object(client, declared):
+def test_derived_fields_follow_an_update_and_refuse_a_stale_object(client, declared):
     @dataclass
     class Cart:
         id: int
@@ -545,10 +543,12 @@ def test_derived_fields_follow_each_change_of_one_object(client, declared):
             self.total, self.label, self.is_empty = Decimal(sum(self.prices)), str(self.prices), not self.prices
 
     carts, cart = client.collection("orders", Cart, key="id", indexes=declared), Cart(1, [])
+    carts.put(cart)
     for price in (3, 4, 5):
         cart.prices.append(price)
-        carts.put(cart)
-        assert carts.get(1) == Cart(1, cart.prices)
+        with pytest.raises(ValueError, match="would change `total`"):
+            carts.put(cart)
+        assert carts.update(1, prices=cart.prices) == carts.get(1) == Cart(1, cart.prices)
     assert not declared or ids(carts.find(total=12)) == [1]
 
 
@@ -558,10 +558,10 @@ def test_rows_of_a_release_without_validation_open(client):
     orders, row = version(client, "email", "site", kind="model", id=lowered, email=lowered, site=pydantic.HttpUrl)
     older.put(old(id="A", email="bob@Example.com", site="https://example.com"))
     client.delete("orders/@forms")
-    expected = row(id="a", email="bob@example.com", site="https://example.com").model_copy(update={"id": "A"})
+    expected = row.model_construct(id="A", email="bob@Example.com", site=pydantic.HttpUrl("https://example.com"))
     assert [orders.get("A")] == list(orders.scan()) == orders.find(site="https://example.com") == [expected]
     orders.put(orders.get("A"))
-    assert orders.find(email="bob@example.com") == [orders.delete("A")] == [expected] and not list(orders.scan())
+    assert orders.find(email="bob@Example.com") == [orders.delete("A")] == [expected] and not list(orders.scan())
 
 
 @pytest.mark.medium

@@ -11,9 +11,11 @@ import pydantic
 import pytest
 from sqlmodel import JSON, Field, Relationship, Session, SQLModel, create_engine, select
 
+from ostraka.client import Client
+from tests.client.workers import member as member
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = [pytest.mark.medium, pytest.mark.parametrize("values", ["exact", "recomputed", None])]
+pytestmark = [pytest.mark.medium, pytest.mark.parametrize("values", ["exact", None])]
 
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
@@ -52,7 +54,7 @@ class CheckedOrder(Columns, table=True):
 
 class Account(SQLModel, table=True):
     id: int = Field(primary_key=True)
-    created: datetime  # SQL would fill it in.
+    created: datetime
     state: State = State.OPEN
     privacy: Privacy | None = Field(None, sa_type=JSON)
 
@@ -134,13 +136,35 @@ def test_an_invalid_row_of_an_earlier_release_can_be_read_and_repaired(client, v
     assert [order.total for order in orders.scan()] == [5, 5, 5]
 
 
-def test_an_unset_column_and_an_assigning_validator_stay_allowed(client, values):
-    for kind in (Account, Invoice):
-        rows = client.collection(kind.__name__, kind, key="id", values=values)
-        rows.put(kind(id=1, state=State.PAID))
-        assert rows.get(1).state is State.PAID
-        with pytest.raises(ValueError, match="state"):
-            rows.update(1, state="lost")
+def test_a_required_column_must_be_set_but_a_stored_row_may_lack_it(client, values):
+    accounts = client.collection("accounts", Account, key="id", values=values)
+    with pytest.raises(ValueError, match=r"created\s+Field required"):
+        accounts.put(Account(id=1))
+    client.put("accounts/@row/p500:1#", '{"id": 1, "state": "paid"}')
+    assert accounts.get(1).state is State.PAID
+    assert accounts.update(1, created=NOON).created == NOON
+
+
+def test_a_validator_may_assign(client, values):
+    invoices = client.collection("invoices", Invoice, key="id", values=values)
+    invoices.put(Invoice(id=1, state=State.PAID, label="a"))
+    assert invoices.get(1).state is State.PAID and invoices.update(1, label="").label == "none"
+    with pytest.raises(ValueError, match="state"):
+        invoices.update(1, state="lost")
+
+
+def test_expired_columns_are_loaded_in_the_thread_of_their_session(member, values):
+    SQLModel.metadata.create_all(engine := create_engine("sqlite://"))  # Another thread would get an empty database.
+    with Client(member) as client, Session(engine) as session:
+        orders = client.collection("orders", Order, key="id", values=values)
+        parcels = client.collection("parcels", Parcel, key="id", values=values)
+        parcels.put(Parcel(1, []))
+        session.add(order := Order(id=1, state=State.PAID))
+        for write in (orders.insert, orders.put, lambda row: parcels.update(1, orders=[row])):
+            session.commit()
+            write(order)
+        assert orders.get(1).state is parcels.get(1).orders[0].state is State.PAID
+    engine.dispose()
 
 
 def test_a_model_within_a_table_is_read_by_name(client, values):

@@ -1,7 +1,6 @@
 """`update` changes some fields of a row in one transaction."""
 
 import asyncio
-import json
 import warnings
 from dataclasses import dataclass, field, replace
 from datetime import date
@@ -86,7 +85,7 @@ def test_a_refused_update_changes_nothing(client, row):
             (1, {"id": 2}, ValueError, "can't change the key"),
             (1, {"id": None}, ValueError, "is no valid Ticket"),
             (1, {"due": "soon"}, ValueError, "is no valid Ticket"),
-            (1, {"mail": "b@example.com"}, AlreadyExists, "the same mail: 'b@example.com'"),
+            (1, {"mail": "b@example.com"}, AlreadyExists, "the same mail$"),
             (first, {}, TypeError, "takes the key of a row, not the row: give its id"),
         ):
             for rows in (tickets, tickets.within(t)):
@@ -149,19 +148,22 @@ class CheckedAccount(pydantic.BaseModel, validate_assignment=True):
         return f"hash({password})"
 
 
-@pytest.mark.parametrize("values", ["exact", "recomputed", None])
-def test_it_stores_what_an_assignment_and_a_put_would(client, values):
-    for row in (Account, CheckedAccount):
-        accounts = client.collection(row.__name__, row, key="id", indexes=["total"], values=values)
-        accounts.put_many(row(id=key, password="a", name="ann", prices=[1]) for key in (1, 2))
-        for name, value in (("name", "Bob "), ("prices", [2, 3]), ("total", 9), ("password", "b"), ("name", "cy")):
-            assigned = accounts.get(1)
-            setattr(assigned, name, value)
-            accounts.put(assigned)
-            assert accounts.update(2, **{name: value}) == accounts.get(2)
-            first, second = (json.loads(pair.value) for pair in client.get_prefix(f"{row.__name__}/@row/").kvs)
-            assert first | {"id": 2} == second
-    assert accounts.get(2).password == "hash(b)"
+@pytest.mark.parametrize("values", ["exact", None])
+def test_the_class_gets_the_values_and_computed_fields_follow(client, values):
+    accounts = client.collection("accounts", Account, key="id", indexes=["total"], values=values)
+    accounts.put(Account(id=1, password="a", name="ann", prices=[1]))
+    changed = accounts.update(1, name="Bob ", prices=[2, 3])
+    assert [changed] == accounts.find(total=5) == [Account(id=1, password="a", name="Bob", prices=[2, 3])]
+    assert accounts.update(1, **vars(changed) | {"name": " Bob", "prices": [7]}).total == 7
+    for fields, reason in (({"total": 9}, "sets `total` itself"), ({"password": "b"}, "`password` again at each run")):
+        with pytest.raises(ValueError, match=reason):
+            accounts.update(1, **fields)
+    assert accounts.get(1) == Account(id=1, password="a", name="Bob", prices=[7])
+
+    checked = client.collection("checked", CheckedAccount, key="id", values=values)
+    checked.put(CheckedAccount(id=1, password="a", name="ann", prices=[1]))
+    assert checked.update(1, name="cy").password == "hash(a)"
+    assert checked.update(1, password="b").password == checked.get(1).password == "hash(b)"
 
 
 def test_a_check_of_two_fields_sees_both_new_values(client):
@@ -193,7 +195,7 @@ class Address(pydantic.BaseModel):
 
 
 @pytest.mark.parametrize("validates", [False, True])
-@pytest.mark.parametrize("values", ["exact", "recomputed", None])
+@pytest.mark.parametrize("values", ["exact", None])
 def test_the_values_of_a_form_are_converted_without_a_warning(client, caplog, values, validates):
     class Parcel(pydantic.BaseModel, validate_assignment=validates):
         id: int = pydantic.Field(frozen=True)

@@ -22,7 +22,7 @@ from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.medium
 
-RULES = ("exact", "recomputed", None)
+RULES = ("exact", None)
 
 
 class OwnInit(BaseModel):

@@ -1,5 +1,6 @@
-"""With `validate_assignment`, `update` stores what pydantic's constructor makes of the same values."""
+"""`update` stores what pydantic's constructor makes of the same values."""
 
+import re
 from collections import Counter
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -130,7 +131,9 @@ MODEL_VALIDATORS = [
 
 
 def details_of(error):
-    return Counter((detail["loc"], detail["type"], detail["msg"]) for detail in error.errors())
+    """Without the part of a message that quotes the input."""
+    quoted = re.compile("(?<=UUID), .*|(?<=tag) '.*'(?= found)")
+    return Counter((detail["loc"], detail["type"], quoted.sub("", detail["msg"])) for detail in error.errors())
 
 
 def compare(rows, model, inputs, fields, kinds):
@@ -164,9 +167,10 @@ def test_update_agrees_with_the_constructor(tmp_path, seed):
         client = cluster.client()
         for number, first in enumerate(order):
             kinds = {f"field_{place}": kind for place, kind in enumerate([first, *rng.sample(order, 2)])}
+            validates = "hashed" in kinds.values() or rng.random() < 0.5  # Without it, a hash is refused.
             model = create_model(
                 "Row",
-                __config__=rng.choice(CONFIGS) | ConfigDict(validate_assignment=True),
+                __config__=rng.choice(CONFIGS) | ConfigDict(validate_assignment=validates),
                 __validators__=rng.choice(MODEL_VALIDATORS),
                 id=int,
                 **{name: (TYPES[kind][0], ...) for name, kind in kinds.items()},

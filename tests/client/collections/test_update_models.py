@@ -1,4 +1,4 @@
-"""`update` with pydantic: validators, aliases, warnings, and errors that show no values."""
+"""`update` with pydantic: validators, aliases, and errors that show no values."""
 
 import traceback
 from dataclasses import dataclass
@@ -12,14 +12,13 @@ from pydantic import AfterValidator, BaseModel, Field, PlainSerializer, SecretSt
 from pydantic.alias_generators import to_camel
 
 from ostraka.client import unique
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists
 from tests.client.typed_json.records import TWICE
 from tests.virtual.cluster import virtual_cluster
 
 pytestmark = pytest.mark.medium
 
-RULES = ("exact", "recomputed", None)
+RULES = ("exact", None)
 SALTS = count()
 
 
@@ -38,14 +37,9 @@ HashedSecret = Annotated[
 
 @pytest.fixture
 def client(tmp_path):
-    warn_once.cache_clear()
     with virtual_cluster(tmp_path, seed=1) as cluster:
         cluster.found(1)
         yield cluster.client()
-
-
-def advice_in(caplog):
-    return [message for message in caplog.messages if message.startswith("update ")]
 
 
 class Camel(BaseModel, alias_generator=to_camel, validate_assignment=True):
@@ -120,62 +114,45 @@ class User(BaseModel):
     born: date = Field(date(2000, 1, 1), frozen=True)
 
 
-@pytest.mark.parametrize(
-    ("name", "value"),
-    [
-        ("mail", "Hunter2"),
-        ("password", "hunter2"),
-        ("secret", SecretStr("hunter2")),
-        ("contact", {"mail": "Hunter2", "pin": ""}),
-        ("tags", ["hunter2", "hunter2"]),
-        ("born", date(2001, 2, 3)),
-    ],
-)
-def test_a_skipped_check_keeps_the_value_and_is_logged_once(client, caplog, name, value):
-    users = client.collection("users", User, key="id", values="exact")
-    users.put_many(User(id=key, password="stored") for key in (1, 2))
-    for key in (1, 2):
-        assert users.update(key, **{name: value}) == users.get(key)
-    stored = getattr(users.get(2), name)
-    assert (dict(stored) if name == "contact" else stored) == value
-    [advice] = advice_in(caplog)
-    assert f"User.{name}" in advice and "validate_assignment" in advice
-    assert not any(text in caplog.text.lower() for text in ("hunter2", "2retnuh", "derots", "2001"))
+@pytest.mark.parametrize("values", RULES)
+def test_without_validate_assignment_validators_run_and_a_hash_is_refused(client, values):
+    users = client.collection("users", User, key="id", indexes=[unique("mail")], values=values)
+    users.put_many(User(id=key, mail=mail, password="stored") for key, mail in enumerate(["ann", "bob"]))
+    before = users.get(1)
+    for name, value, reason in (
+        ("password", "hunter2", "`password` again at each run.*validate_assignment"),
+        ("secret", SecretStr("hunter2"), "`secret` again at each run"),
+        ("contact", {"pin": "hunter2"}, "`contact.pin` again at each run"),
+        ("born", date(2001, 2, 3), "frozen"),
+    ):
+        with pytest.raises(ValueError, match=reason) as caught:
+            users.update(1, **{name: value})
+        assert "hunter2" not in shown_by(caught.value)
+    with pytest.raises(AlreadyExists):
+        users.update(1, mail="ANN")
+    assert users.get(1) == before
+    assert users.update(1, mail="Cy", tags=["a", "a"]) == before.model_copy(update={"mail": "cy", "tags": ["a"]})
 
 
-@pytest.mark.parametrize("values", ["recomputed", None])
-def test_other_rules_warn_only_of_a_value_that_they_store_unvalidated(client, caplog, values):
-    class Account(BaseModel):
-        id: int
-        mail: Lower = ""
-        password: Hashed = ""
-
-    accounts = client.collection("accounts", Account, key="id", values=values)
-    accounts.put(Account(id=1))
-    assert accounts.update(1, mail="Ann").mail == "ann" and not advice_in(caplog)
-    assert accounts.update(1, password="hunter2").password == "hunter2"
-    assert ["Account.password" in advice for advice in advice_in(caplog)] == [True]
-
-
-def test_values_that_need_no_check_cause_no_warning(client, caplog):
+def test_instances_and_stored_values_are_not_hashed_again(client):
     users = client.collection("users", User, key="id", values="exact")
     users.put(user := User(id=1, password="stored"))
     users.update(1, mail="ann", groups=[8, 0, 16], seen=TWICE, tags=("a", "b"))
-    users.update(1, seen="2026-03-01T12:00:00Z", contact=Contact(mail="Ann", pin="1234"))
+    users.update(1, seen="2026-03-01T12:00:00Z", contact=(contact := Contact(mail="Ann", pin="1234")))
     users.update(1, id=1, born="2000-01-01", password=user.password)  # These are the stored values.
-    assert not advice_in(caplog)
+    assert (users.get(1).contact, users.get(1).password) == (contact, user.password)
 
 
-@pytest.mark.parametrize(("hashes", "limit"), [(False, 4), (True, 10)])
-def test_the_warning_costs_no_further_run_of_a_validator(client, hashes, limit):
-    """The limits are the runs of release 0.10.0. A validator may be as slow as bcrypt."""
+@pytest.mark.parametrize(("hashes", "limit"), [(False, 5), (True, 12)])
+def test_an_update_runs_a_validator_only_a_few_times(client, hashes, limit):
+    """A validator may be as slow as bcrypt."""
     runs = []
 
     def validated(password):
         runs.append(password)
         return salted(password) if hashes else password
 
-    class Account(BaseModel):
+    class Account(BaseModel, validate_assignment=True):
         id: int
         name: str = ""
         password: Annotated[str, AfterValidator(validated)]
@@ -249,10 +226,10 @@ def test_an_error_in_another_field_does_not_show_its_value(client, values, is_ne
     rows, login, outer = rows_with(min_length=1)
     row = login(password="hunter2")
     rows.put(outer(row) if is_nested else row)
+    stricter = rows_with(min_length=8)[0]
     with pytest.raises(ValueError, match=r"password\s+String should have at least 8") as caught:
-        rows_with(min_length=8)[0].update(1, name="ann")
+        stricter.update(1, name="ann") if is_nested else stricter.put(stricter.get(1))
     assert "hunter2" not in shown_by(caught.value)
-    assert (caught.value.__cause__ is not None) == (values == "exact"), "only a new row is the caller's mistake"
 
 
 @pytest.mark.filterwarnings("error")

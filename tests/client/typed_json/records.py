@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
+from enum import Enum
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -10,6 +11,7 @@ import pydantic
 BERLIN = ZoneInfo("Europe/Berlin")
 TWICE = datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1)  # Clocks show this time twice.
 KINDS = ("dataclass", "struct", "model")
+State = Enum("State", "new paid")
 
 
 def record(kind, name="Row", /, **fields):

@@ -1,13 +1,12 @@
-"""A value returns as its class validates it, and the fields of other versions are kept."""
+"""A value returns as it was given, and the fields of other versions are kept."""
 
 import json
 from base64 import b64decode, b64encode
 from collections import Counter, deque
-from dataclasses import dataclass, field, is_dataclass
+from dataclasses import dataclass, is_dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum, StrEnum
-from functools import partial
 from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID, uuid4
 
@@ -89,18 +88,18 @@ def test_another_class_is_refused_only_if_data_would_vanish(kind):
             again(anything(parts=[lost]))
 
 
-def test_a_serializer_may_round():
+def test_a_serializer_must_not_round():
     seconds = Annotated[datetime, pydantic.PlainSerializer(lambda moment: int(moment.timestamp()))]
-    assert again(record("model", at=seconds)(at=TWICE.replace(microsecond=5))).at == TWICE.astimezone(UTC)
+    row = record("model", at=seconds)
+    assert again(row(at=TWICE.astimezone(UTC))).at == TWICE.astimezone(UTC)
+    with pytest.raises(ValueError, match=r"`\$.at` would return with other contents"):
+        again(row(at=TWICE.astimezone(UTC).replace(microsecond=5)))
 
 
 def test_a_union_of_equal_classes_needs_tags():
     credit, debit = record("model", "Credit", cents=int), record("model", "Debit", cents=int)
     with pytest.raises(ValueError, match=r"Debit at `\$.entry` would return as Credit"):
         again(record("model", entry=credit | debit)(entry=debit(cents=1)))
-    other = record("model", "Other", text=str)
-    row = record("model", entries=Annotated[list[credit | other], pydantic.AfterValidator(partial(sorted, key=repr))])
-    assert again(row.model_construct(entries=[other(text=""), credit(cents=1)])).entries[0] == credit(cents=1)
     credit, debit = (record("model", name, kind=(Literal[name], name)) for name in ("Credit", "Debit"))
     row = record("model", entry=credit | debit)(entry=debit())
     assert again(row) == row
@@ -118,44 +117,6 @@ def test_reading_does_not_hash_or_multiply_again():
     account = Account(password="secret", prices=[Price(3), Price(4)])
     assert again(account) == account
     assert Codec(Price).decode(b'{"cents": 300, "log": ["created"]}') == Price(3)
-    assert Codec(Price).decode(Codec(Price).encode({"cents": 3})) == Price(3)
-    account.email = "Ann"
-    assert again(account) == account.model_copy(update={"email": "ann"})
-
-
-def test_a_derived_field_is_computed_before_it_is_stored():
-    @dataclass
-    class Line:
-        count: int
-        total: int = field(init=False)
-
-        def __post_init__(self):
-            self.total = 5 * self.count
-
-    line = Line(1)
-    stored = Codec(Line).encode(line)
-    line.count = 2
-    assert json.loads(Codec(Line, ["total"]).encode(line, stored)) == {"count": 2, "total": 10}
-    line.count, line.total = 3, 10  # As after a second change of the same object.
-    assert json.loads(Codec(Line).encode(line, stored)) == {"count": 3, "total": 15}
-
-
-@pytest.mark.parametrize(
-    ("validator", "first", "assigned"),
-    [
-        (str.lower, "a", "B"),
-        (lambda text: text or "none", "b", ""),
-        (lambda number: min(max(number, 10), 20), 15, 30),
-        (lambda number: round(number, -2), 100, 3),
-        (lambda items: sorted(set(items)), [5, 6], [2, 1]),
-        (lambda items: items or [1], [5], []),
-    ],
-)
-def test_an_assigned_value_is_stored_as_the_class_validates_it(validator, first, assigned):
-    row = record("model", part=Annotated[type(first), pydantic.AfterValidator(validator)])(part=first)
-    stored = Codec(type(row)).encode(row)
-    row.part = assigned
-    assert json.loads(Codec(type(row)).encode(row, stored)) == {"part": validator(assigned)}
 
 
 def test_a_validator_that_reads_the_clock_changes_no_stored_date():
@@ -227,7 +188,7 @@ def test_items_of_sets_and_dicts_keep_unknown_fields():
     assert json.loads(data) == {"3": {"n": 7, "new": -3}}
 
 
-def test_a_field_that_a_validator_renames_is_not_kept():
+def test_a_field_that_a_validator_renames_does_not_undo_a_write():
     class User(pydantic.BaseModel):
         name: str
 
@@ -238,7 +199,8 @@ def test_a_field_that_a_validator_renames_is_not_kept():
 
     stored = b'{"login": "ann", "banned": true}'
     assert Codec(User).decode(stored).name == "ann"
-    assert json.loads(Codec(User).encode(User(name="bob"), stored)) == {"name": "bob", "banned": True}
+    written = Codec(User).encode(User(name="bob"), stored)
+    assert Codec(User).decode(written).name == "bob" and json.loads(written)["banned"]
 
 
 def test_only_defaults_that_vary_are_completed(kind):

@@ -1,4 +1,4 @@
-"""An exact value is validated when it is written, and stays readable when its class refuses it later."""
+"""A value is validated when it is written, and stays readable when its class refuses it later."""
 
 import json
 from dataclasses import dataclass, field, make_dataclass
@@ -15,11 +15,11 @@ import pytest
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, WrapValidator
 
 from ostraka.client import Client
-from ostraka.client.typed_json.exact import ExactCodec
+from ostraka.client.typed_json import Codec
 from ostraka.recipes import Saga
 from tests.client.workers import member as member
 
-from .derived_rows import State
+from .records import State
 
 PAST = datetime(2001, 7, 1, tzinfo=ZoneInfo("Europe/Paris"))
 SETTINGS = {}
@@ -127,7 +127,7 @@ VALIDATED = {
 def test_a_validator_refuses_writes_and_no_reads(case):
     make, annotation, value = VALIDATED[case]
     row = make(annotation)(x=value())
-    codec = ExactCodec(type(row))
+    codec = Codec(type(row))
     stored = codec.encode(row)
     SETTINGS["open"] = False
     assert codec.decode(stored) == row and repr(codec.decode(stored)) == repr(row)
@@ -150,8 +150,8 @@ def test_a_validator_refuses_writes_and_no_reads(case):
     ],
 )
 def test_a_constraint_refuses_writes_and_no_reads(make, stricter, value):
-    earlier, codec = make(type(value)), ExactCodec(make(stricter))
-    row = codec.decode(ExactCodec(earlier).encode(earlier(x=value)))
+    earlier, codec = make(type(value)), Codec(make(stricter))
+    row = codec.decode(Codec(earlier).encode(earlier(x=value)))
     assert repr(row.x) == repr(value)
     with pytest.raises(ValueError):
         codec.encode(row)
@@ -162,7 +162,7 @@ def test_a_constraint_refuses_writes_and_no_reads(make, stricter, value):
 def test_types_must_still_fit(make, annotation):
     for stored in (b'{"x": "b"}', b"{}", b"[]", b"{"):
         with pytest.raises(ValueError):
-            ExactCodec(make(annotation)).decode(stored)
+            Codec(make(annotation)).decode(stored)
 
 
 def test_cents_never_return_as_euros():
@@ -171,13 +171,13 @@ def test_cents_never_return_as_euros():
     )
     SETTINGS["open"] = False
     with pytest.raises(ValueError, match="closed"):
-        ExactCodec(kind).decode(b'{"x": 250}')
+        Codec(kind).decode(b'{"x": 250}')
 
 
 def test_a_refused_value_gets_its_varying_default():
     kind = make_dataclass("Row", [("token", UUID, field(default_factory=uuid4))], namespace={"__post_init__": check})
     SETTINGS["open"] = False
-    assert UUID(json.loads(ExactCodec(kind).completed(b"{}"))["token"])
+    assert UUID(json.loads(Codec(kind).completed(b"{}"))["token"])
 
 
 def noted(row):
@@ -236,7 +236,7 @@ def test_a_saga_ends_although_its_data_and_results_are_refused_halfway(member, k
 def test_a_union_keeps_its_type_if_another_field_is_outdated(value):
     def codec(limit):
         model = pydantic.create_model("Row", value=(type(value) | str, ...), number=(int, Field(le=limit)))
-        return model, ExactCodec(model)
+        return model, Codec(model)
 
     model, writer = codec(9)
     stored = writer.encode(model(value=value, number=9))
@@ -259,7 +259,7 @@ class Open(pydantic.BaseModel):
 )
 def test_an_outdated_member_of_a_union_keeps_its_class(annotation, value):
     row = model(annotation)(x=value())
-    codec = ExactCodec(type(row))
+    codec = Codec(type(row))
     stored = codec.encode(row)
     SETTINGS["open"] = False
     assert repr(codec.decode(stored)) == repr(row)
@@ -268,15 +268,15 @@ def test_an_outdated_member_of_a_union_keeps_its_class(annotation, value):
 
 def test_a_stored_class_counts_only_while_it_is_declared():
     earlier = model(pydantic.PastDate | str)
-    stored = ExactCodec(earlier).encode(earlier(x=PAST.date()))
-    assert ExactCodec(model(pydantic.FutureDate | str)).decode(stored).x == PAST.date()
-    assert ExactCodec(model(UUID | str)).decode(stored).x == "2001-07-01"
-    assert ExactCodec(earlier).encode(earlier(x="soon")) == b'{"x":"soon"}'
+    stored = Codec(earlier).encode(earlier(x=PAST.date()))
+    assert Codec(model(pydantic.FutureDate | str)).decode(stored).x == PAST.date()
+    assert Codec(model(UUID | str)).decode(stored).x == "2001-07-01"
+    assert Codec(earlier).encode(earlier(x="soon")) == b'{"x":"soon"}'
 
 
 @pytest.mark.parametrize("change", [{"note": "long"}, {"day": date(2000, 1, 1)}])
 def test_an_outdated_value_gets_no_further_failure(change):
-    codec = ExactCodec(pydantic.create_model("Row", day=(pydantic.FutureDate, ...), note=(str, Field(max_length=1))))
+    codec = Codec(pydantic.create_model("Row", day=(pydantic.FutureDate, ...), note=(str, Field(max_length=1))))
     row = codec.decode(stored := b'{"day":"2001-07-01","note":""}')
     assert codec.for_changes_of(stored).encode(row.model_copy(update={"note": "a"}), stored)
     with pytest.raises(ValueError):
@@ -288,7 +288,7 @@ def test_a_dataclass_of_pydantic_has_its_types():
     class Row:
         at: pydantic.FutureDatetime
 
-    codec, row = ExactCodec(Row), Row(PAST.replace(year=2999))
+    codec, row = Codec(Row), Row(PAST.replace(year=2999))
     assert repr(codec.decode(codec.encode(row))) == repr(row)
     outdated = codec.decode(msgspec.json.encode({"at": PAST}))
     assert outdated.at == PAST

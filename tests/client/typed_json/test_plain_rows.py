@@ -49,7 +49,7 @@ DOCUMENTS = st.tuples(st.integers(0, 9), SCALARS, SCALARS, SCALARS).flatmap(
 )
 
 
-@pytest.mark.parametrize("rule", [None, "exact", "recomputed"])
+@pytest.mark.parametrize("rule", [None, "exact"])
 @pytest.mark.parametrize("row", [Plain(1), Sparse(1, 2.0)])
 def test_a_batch_has_the_rows_of_single_reads(row, rule):
     row_type = RowType(type(row), "id", ["size"], rule)

@@ -1,13 +1,16 @@
-"""The option `values`: a program says whether its value or its class's result counts."""
+"""A read returns what is stored, and a write stores nothing that its class would correct or lose."""
 
 import copy
 import itertools
 import json
-from dataclasses import dataclass, field
-from datetime import date, datetime, timedelta
+import traceback
+from dataclasses import dataclass, field, make_dataclass
+from datetime import datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -15,13 +18,12 @@ import pydantic
 import pytest
 
 from ostraka.client import Client
-from ostraka.client.typed_json import Codec, advice
-from ostraka.client.typed_json.exact import ExactCodec
-from ostraka.client.typed_json.recomputed import RecomputedCodec
+from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.rules import refuse_outdated
 from ostraka.recipes import Saga
 from tests.client.workers import member as member
 
-from .derived_rows import State, World
+from .records import Price, State, record
 
 KINDS = {"dataclass": object, "struct": msgspec.Struct, "model": pydantic.BaseModel}
 TICKS = itertools.count()
@@ -74,16 +76,11 @@ def row_with(kind, annotation, value, hook):
     return row
 
 
-@pytest.fixture(autouse=True)
-def new_warnings():
-    advice.warn_once.cache_clear()
-
-
 @pytest.mark.parametrize("hook", HOOKS)
 @pytest.mark.parametrize("kind", KINDS)
-def test_exact_returns_the_given_fields_whatever_a_hook_does(kind, hook, caplog):
+def test_a_read_returns_the_given_fields_whatever_a_hook_does(kind, hook, caplog):
     row = row_with(kind, *HOOKS[hook])
-    codec = ExactCodec(list[type(row)])
+    codec = Codec(list[type(row)])
     stored = codec.encode([row])
     for _ in range(2):
         [read] = codec.decode(stored)
@@ -92,7 +89,7 @@ def test_exact_returns_the_given_fields_whatever_a_hook_does(kind, hook, caplog)
     assert not caplog.text
 
 
-def test_exact_lets_a_class_parse_what_its_serializers_have_written():
+def test_a_class_parses_what_its_serializers_have_written():
     def parse(given):
         return Decimal(given) / 100 if isinstance(given, int) else given
 
@@ -101,76 +98,273 @@ def test_exact_lets_a_class_parse_what_its_serializers_have_written():
         files: set[Path] = {Path("a"), Path("b")}
         code: Annotated[str, pydantic.BeforeValidator(str)] = ""
 
-    codec = ExactCodec(Price)
+    codec = Codec(Price)
     assert codec.decode(codec.encode(price := Price(euros=250))) == price
     assert codec.decode(b'{"euros": 250, "files": ["b", "a"], "code": 7}') == Price(euros=250, code="7")
     with pytest.raises(ValueError, match=r"`\$.euros` would return with other contents"):
         codec.encode(Price(euros=Decimal("2.505")))
 
 
-def test_exact_keeps_the_fields_of_other_versions_and_computes_missing_ones():
+def test_a_write_keeps_the_fields_of_other_versions_and_computes_missing_ones():
     @dataclass
     class Cart:
         lines: list[Line] = field(default_factory=list)
 
-    codec, stored = ExactCodec(Cart), b'{"lines": [{"price": 2, "total": 7, "tax": 1}, {"price": 3}], "note": "a"}'
+    codec, stored = Codec(Cart), b'{"lines": [{"price": 2, "total": 7, "tax": 1}, {"price": 3}], "note": "a"}'
     cart = codec.decode(stored)
     assert cart == Cart([line(2, 7), line(3, 3)])
     written = json.loads(codec.encode(cart, stored))
     assert (written["note"], written["lines"][0]["tax"], written["lines"][0]["total"]) == ("a", 1, 7)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_recomputed_ignores_assignments_and_keeps_dates_from_the_clock(kind, caplog):
-    world = World(kind)
-    world.put([world.row()])
-    assert world.change(remaining=7).remaining == 7
-    advice.warn_once.cache_clear()
-    caplog.clear()
-    world.codec = RecomputedCodec(list[world.row])
-    world.today += timedelta(10)
-    assert world.get()[0].remaining == 10
-    row = world.change(remaining=0, state=State.paid, name="Bob ")
-    assert (row.remaining, row.state, row.name, row.due) == (10, State.new, "Bob", date(2001, 3, 4))
-    assert b"@python" not in world.stored and not caplog.text
-
-
 @pytest.mark.parametrize("hook", HOOKS)
-def test_the_default_returns_the_given_value_or_warns_once(hook, caplog):
-    row = row_with("dataclass", *HOOKS[hook])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_new_correction_is_refused_unless_it_recurs_at_each_run(kind, hook):
+    row = row_with(kind, *HOOKS[hook])
     codec = Codec(type(row))
-    for _ in range(2):
-        codec.warn_if_changed(row, stored := codec.encode(row))
-    assert codec.decode(stored) == row or 'values="exact"' in caplog.text
-    assert len(set(caplog.messages)) == len(caplog.messages)
+    data = codec.encode(row)
+    refuse_outdated(codec, data, stored=data)
+    if hook in ("reads a clock", "hashes", "moves a time", "appends"):
+        refuse_outdated(codec, data, stored=None)
+    else:
+        with pytest.raises(ValueError, match=r'would change `x.*update.*values="exact"'):
+            refuse_outdated(codec, data, stored=None)
 
 
-@pytest.mark.parametrize(("values", "total", "warnings"), [("exact", 0, 0), ("recomputed", 30, 0), (None, 30, 1)])
-def test_a_collection_its_index_and_its_rewrite_follow_the_option(member, values, total, warnings, caplog):
-    with Client(member) as client:
-        lines = client.collection("lines", Line, key="price", indexes=["total"], values=values)
-        lines.put(line(30, 0))
-        lines.rewrite("again")
-        assert [lines.get(30)] == lines.find(total=total) == [line(30, total)]
-        with pytest.raises(ValueError, match='"exact" or "recomputed"'):
-            client.collection("lines", Line, key="price", values="exakt")
-    assert caplog.text.count('values="exact"') == warnings
+@pytest.fixture
+def client(member):
+    with Client(member) as connected:
+        yield connected
+
+
+def test_a_stale_total_is_stored_only_with_exact(client):
+    lines = client.collection("lines", Line, key="price", indexes=["total"])
+    for write in (lines.put, lines.insert):
+        with pytest.raises(ValueError, match="would change `total`"):
+            write(line(30, 0))
+    assert not lines.count()
+    client.collection("lines", Line, key="price", indexes=["total"], values="exact").put(line(30, 0))
+    lines.rewrite("again")
+    assert [lines.get(30)] == lines.find(total=0) == [line(30, 0)]
+    with pytest.raises(ValueError, match="would change `total`"):
+        lines.rewrite("stale", lambda row: setattr(row, "count", 2) or row)
+
+
+@pytest.mark.parametrize(("values", "reason"), [("exakt", '"exact" or omitted'), ("recomputed", "remove the option")])
+def test_other_options_are_refused(client, values, reason):
+    with pytest.raises(ValueError, match=reason):
+        client.collection("lines", Line, key="price", values=values)
+    with pytest.raises(ValueError, match=reason):
+        Saga("s", values=values)
+
+
+def test_an_old_invoice_keeps_its_tax_until_its_price_changes(client):
+    tax = 19
+
+    @dataclass
+    class Item:
+        net: int
+        gross: int = 0
+
+        def __post_init__(self):
+            self.gross = self.net * (100 + tax) // 100
+
+    @dataclass
+    class Invoice(Item):
+        id: int = 1
+        note: str = ""
+        items: list[Item] = field(default_factory=list)
+
+    invoices = client.collection("invoices", Invoice, key="id", indexes=["gross"])
+    invoices.put(Invoice(100, items=[Item(100), Item(200)]))
+    tax = 25
+    [invoice] = invoices.find(gross=119)
+    del invoice.items[0]
+    invoices.put(invoice)
+    invoice = invoices.update(1, note="paid", items=[Item(100), *invoice.items])
+    assert (invoice.gross, [item.gross for item in invoice.items]) == (119, [125, 238])
+    invoice.net = 200
+    with pytest.raises(ValueError, match="would change `gross`"):
+        invoices.put(invoice)
+    assert [invoices.update(1, net=200)] == invoices.find(gross=250)
+
+
+def test_a_time_from_the_clock_stays_unless_its_inputs_change(client):
+    @dataclass
+    class Token:
+        id: int
+        hours: int
+        created: datetime = datetime.min
+        expires: datetime = datetime.min
+
+        def __post_init__(self):
+            self.created = datetime(2001, 1, 1) + timedelta(microseconds=next(TICKS))
+            self.expires = self.created + timedelta(hours=self.hours)
+
+    tokens = client.collection("tokens", Token, key="id")
+    tokens.put(first := Token(1, hours=1))
+    assert tokens.update(1, hours=1) == first
+    for hours in (5, 0):
+        token = tokens.update(1, hours=hours)
+        assert (token.created, token.expires.hour) == (first.created, hours)
+    tokens.put(token)
+    token.hours = 3
+    with pytest.raises(ValueError, match="would change `expires`"):
+        tokens.put(token)
+    tokens.put(Token(1, hours=3))
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "after model", "field"])
+def test_a_total_is_computed_from_the_lines_as_they_are(client, kind):
+    rate = 2
+
+    def price(item):
+        item.cents = item.count * rate
+        return item
+
+    def add(row):
+        row.total = sum(item.cents for item in row.items) + row.postage
+        return row
+
+    def sum_of(_, info):
+        return sum(item.cents for item in info.data["items"]) + info.data["postage"]
+
+    def made(name, hook, **fields):
+        if kind == "dataclass":
+            declared = [(key, *hint) for key, hint in fields.items()]
+            return make_dataclass(name, declared, namespace={"__post_init__": hook})
+        if (kind, name) == ("field", "Bill"):
+            fields["total"] = (
+                Annotated[int, pydantic.AfterValidator(sum_of)],
+                pydantic.Field(0, validate_default=True),
+            )
+            return pydantic.create_model(name, **fields)
+        validators = {"hook": pydantic.model_validator(mode="after")(hook)}
+        return pydantic.create_model(name, __validators__=validators, **fields)
+
+    item = made("Item", price, count=(int, 1), cents=(int, 0))
+    bill = made("Bill", add, id=(int, 1), items=(tuple[item, ...], ()), postage=(int, 0), total=(int, 0))
+    bills = client.collection("bills", bill, key="id")
+    bills.put(bill(items=(item(count=1), item(count=2))))
+    rate = 10
+    row = bills.update(1, postage=1)
+    assert row.total == 7
+    row = bills.update(1, items=(*row.items, item(count=3)))
+    assert ([each.cents for each in row.items], row.total) == ([2, 4, 30], 37)
+    row.items, row.total = row.items[1:], 35
+    bills.put(row)
+    row.items[0].count = 4
+    with pytest.raises(ValueError, match=r"would change `items\[0\].cents`"):
+        bills.put(row)
+    assert bills.update(1, items=row.items).total == 71
+
+
+def test_an_outdated_field_stops_no_update_of_another_one(client):
+    class Event(pydantic.BaseModel):
+        id: int
+        at: pydantic.FutureDatetime
+        seats: int = pydantic.Field(0, ge=0)
+        sold: int = 0
+
+    class CheckedEvent(Event):
+        @pydantic.model_validator(mode="after")
+        def has_seats(self):
+            assert self.sold <= self.seats
+            return self
+
+    client.put("events/@row/p500:1#", '{"id": 1, "at": "2001-01-01T00:00:00Z"}')
+    for kind in (Event, CheckedEvent):
+        events = client.collection("events", kind, key="id")
+        assert events.update(1, seats=2).seats == 2
+        for fields in ({"seats": -1}, {"at": datetime(2002, 1, 1)}):
+            with pytest.raises(ValueError, match="no valid"):
+                events.update(1, **fields)
+    with pytest.raises(ValueError, match="no valid"):
+        events.update(1, sold=3)
+    assert events.delete(1).sold == 0
+
+
+def test_a_dict_in_place_of_a_record_is_not_taken_for_a_hash(client):
+    @dataclass
+    class Offer:
+        id: int
+        price: Price
+
+    offers = client.collection("offers", Offer, key="id")
+    offers.put(Offer(1, Price(3)))
+    for write in (lambda: offers.put(Offer(1, {"cents": 4})), lambda: offers.update(1, price={"cents": 4})):
+        with pytest.raises(ValueError, match=r"`price\.cents`"):
+            write()
+    assert offers.update(1, price=Price(4)).price == Price(4)
+
+
+def test_a_dataclass_of_pydantic_runs_its_checks(client):
+    @pydantic.dataclasses.dataclass
+    class Person:
+        id: int
+        age: int = pydantic.Field(0, ge=0)
+        mail: Annotated[str, pydantic.AfterValidator(str.lower)] = ""
+
+    people = client.collection("people", Person, key="id")
+    people.put(person := Person(1))
+    person.age = -5
+    for write in (lambda: people.put(person), lambda: people.update(1, age=-5)):
+        with pytest.raises(ValueError, match="greater than or equal to 0"):
+            write()
+    assert people.update(1, mail="ANN@x") == Person(1, mail="ann@x")
+
+
+@pytest.mark.parametrize("values", ["exact", None])
+def test_a_write_that_would_lose_a_value_is_refused(client, values):
+    class Card(pydantic.BaseModel):
+        number: Annotated[str, pydantic.PlainSerializer(lambda text: text[-2:])] = ""
+        pin: str = pydantic.Field("", exclude=True)
+
+    class Wallet(Card):
+        id: int = 1
+        spare: Card | None = None
+        other: Any = None
+
+    wallets = client.collection("wallets", Wallet, key="id", values=values)
+    wallets.put(Wallet())
+    cards = [{name: card} for name in ("spare", "other") for card in (Card(number="4711"), Card(pin="4711"))]
+    for fields in ({"number": "4711"}, {"pin": "4711"}, *cards):
+        for write in (partial(wallets.put, Wallet(**fields)), partial(wallets.update, 1, **fields)):
+            with pytest.raises(ValueError, match=r"number|pin|other") as caught:
+                write()
+            assert "4711" not in str(caught.value)
+    assert wallets.get(1) == Wallet()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("annotation", [State, Literal["a"], int, UUID, Annotated[int, pydantic.BeforeValidator(int)]])
+def test_no_error_quotes_a_stored_value(client, kind, annotation):
+    row = record(kind, id=int, x=annotation)
+    rows = client.collection("rows", row, key="id")
+    client.put("rows/@row/p500:1#", '{"id": 1, "x": "hunter2"}')
+    for call in (rows.get, rows.delete, partial(rows.update, id=1), lambda _: rows.rewrite("again")):
+        with pytest.raises(ValueError) as caught:
+            call(1)
+        assert "hunter2" not in "".join(traceback.format_exception(caught.value))
 
 
 @pytest.mark.parametrize("kind", ["model", "importable"])
-@pytest.mark.parametrize("values", ["exact", "recomputed"])
-def test_the_data_and_results_of_a_saga_follow_the_option(member, values, kind):
+def test_the_data_of_a_saga_follows_the_option_and_results_stay_as_they_are(client, kind):
     given, name = (line(10, 7), "total") if kind == "importable" else (row_with(kind, *HOOKS["assigns"]), "x")
-    saga, seen = Saga("s", data_type=type(given), values=values), []
+    seen = []
 
-    @saga.step
     def look(step) -> type(given):
         seen.append(step.data)
         return given
 
-    with Client(member) as client:
-        seen.append(saga.run(client, "1", given)["look"])
-    assert [getattr(each, name) for each in seen] == [7 if values == "exact" else 10] * 2
+    exact, default = (Saga("s", data_type=type(given), values=values) for values in ("exact", None))
+    for saga in (exact, default):
+        saga.step(look)
+    with pytest.raises((TypeError, ValueError), match=f"would change `{name}`"):
+        default.run(client, "1", given)
+    exact.start(client, "1", given)
+    seen.append(default.run(client, "1", given)["look"])
+    assert [getattr(each, name) for each in seen] == [7, 7]
 
 
 @pytest.mark.parametrize(
@@ -179,6 +373,6 @@ def test_the_data_and_results_of_a_saga_follow_the_option(member, values, kind):
 )
 def test_the_validator_of_a_root_model_leaves_an_exact_value_alone(kind, given, hook):
     root = pydantic.RootModel[Annotated[kind, pydantic.AfterValidator(hook)]]
-    codec = ExactCodec(pydantic.create_model("Row", x=(root, ...)))
+    codec = Codec(pydantic.create_model("Row", x=(root, ...)))
     row = codec.decode(json.dumps({"x": given}).encode())
     assert row.x.root == codec.decode(codec.encode(row)).x.root == given

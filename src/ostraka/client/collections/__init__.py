@@ -1,4 +1,4 @@
-"""Collections: typed rows with indexes, built on transactions. docs/use/collections.md specifies what is stored.
+"""Collections: typed rows with indexes, built on transactions. docs/reference/collection-format.md has their keys.
 
 - `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
 - `indexes`       the stored schema, and the entries, building and removal of indexes;

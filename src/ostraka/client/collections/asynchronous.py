@@ -167,12 +167,12 @@ class AsyncCollection(Generic[Row]):
 
         Raises AlreadyExists if another row has its unique values.
         """
-        key, replacing = self._type.encode(row)
+        key, data, replacing = self._type.encode(row)
 
         async def put(t: AsyncTransaction) -> None:
             await self._indexes.write_row(t, key, replacing(await t._value(self._indexes.row_prefix + key)))
 
-        await self._change(put, [(key, replacing(None))])
+        await self._change(put, [(key, data)])
 
     @_awaited
     async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
@@ -199,7 +199,7 @@ class AsyncCollection(Generic[Row]):
     @_awaited
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
-        key, replacing = self._type.encode(row)
+        key, _, replacing = self._type.encode(row)
         data = replacing(None)
 
         async def insert(t: AsyncTransaction) -> CheckedSchema | None:
@@ -237,12 +237,10 @@ class AsyncCollection(Generic[Row]):
             stored_key = self._indexes.row_prefix + encoded
             # This reader keeps a varying default that the transaction has already seen.
             row, _ = await self._reader_in(t).row(stored_key, stored, t._revision_of(stored_key))
-            self._type.assign(row, fields)
-            new_key, replacing = self._type.encode(row, assigned=fields)
+            new_key, data = self._type.updated(row, fields, stored)
             if new_key not in spellings:
                 names = ", ".join(self._type.key_names)
                 raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")
-            data = replacing(stored)
             row, _ = await self._indexes.decode(t, stored_key, data, UNCOMMITTED)
             await self._indexes.write_row(t, encoded, data)
             return row

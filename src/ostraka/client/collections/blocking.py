@@ -113,6 +113,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
         Raises AlreadyExists if another row has its unique values.
         """
+        self._wrapped._type.load(row)
         self._thread.wait(self._wrapped.put(row))
 
     def put_many(self, rows: Iterable[Row]) -> int:
@@ -136,6 +137,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
+        self._wrapped._type.load(row)
         _read(self._thread, self._wrapped.insert(row))
 
     def update(self, key: RowKey, /, **fields: Any) -> Row | None:
@@ -144,6 +146,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
         ValidationError is the `__cause__` of the ValueError.
         """
+        self._wrapped._type.load(fields)
         return self._thread.wait(self._wrapped.update(key, **fields))
 
     def delete(self, key: RowKey) -> Row | None:

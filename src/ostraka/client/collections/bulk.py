@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.ranges import PairScan, Ranges
-from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
@@ -29,12 +29,6 @@ BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, the
 Change = Callable[..., Awaitable[Any]]
 """See `AsyncCollection._change`."""
 Item = TypeVar("Item")
-
-
-class _Encoded(NamedTuple):
-    key: bytes
-    data: bytes
-    replacing: Callable[[bytes | None], bytes]  # See `RowType.encode`.
 
 
 class _Written(NamedTuple):
@@ -94,15 +88,14 @@ class BulkWrite(_Bulk, Generic[Row]):
         super().__init__(indexes, change, commits)
         self._type: Final = row_type
         self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in indexes.declared))
-        self._batch: list[_Encoded] = []
+        self._batch: list[EncodedRow] = []
         self._bytes = 0
 
     def add(self, row: Row) -> bool:
         """Add a row to the batch. Returns True if that is full. Raises TypeError or ValueError."""
-        key, replacing = self._type.encode(row)
-        data = replacing(None)
-        self._batch.append(_Encoded(key, data, replacing))
-        self._bytes += len(data)
+        encoded = self._type.encode(row)
+        self._batch.append(encoded)
+        self._bytes += len(encoded.data)
         self._taken += 1
         return len(self._batch) >= self._max_rows or self._bytes >= STEP_BYTES
 
@@ -119,19 +112,17 @@ class BulkWrite(_Bulk, Generic[Row]):
             self._taken = self.done
             raise
 
-    async def _store(self, rows: Sequence[_Encoded]) -> None:
+    async def _store(self, rows: Sequence[EncodedRow]) -> None:
         written: _Written = await self._change(partial(self._write, rows), [(row.key, row.data) for row in rows])
         self.done += written.rows
         if written.refusal is not None:
             raise written.refusal
 
-    async def _write(self, rows: Sequence[_Encoded], t: AsyncTransaction) -> _Written:
+    async def _write(self, rows: Sequence[EncodedRow], t: AsyncTransaction) -> _Written:
         schema = await self._indexes.checked_schema(t)
         for position, row in enumerate(rows):
             try:
                 data = row.replacing(await t._value(self._indexes.row_prefix + row.key))
-                if data != row.data and self._type.key_of(data) != row.key:
-                    raise ValueError("a row was changed before it was stored: give put_many a new object for each row")
                 await self._indexes.write_row(t, row.key, data, schema)
             except (AlreadyExists, ValueError) as error:
                 return _Written(position, error)  # The rows before it are committed.

@@ -304,7 +304,7 @@ class Indexes(IndexEntries):
 
     async def decode(self, t: AsyncTransaction, key: bytes, data: bytes, revision: int) -> tuple[Any, bytes]:
         """See `RowType.decode`. `revision`: that of the row's last change."""
-        return self._type.decode(key, data, (await self.schema(t)).indexed, await self.is_validated(revision))
+        return self._type.decode(key, data, (await self.schema(t)).indexed)
 
     async def complete_row(self, t: AsyncTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
         """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit.

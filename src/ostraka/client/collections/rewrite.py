@@ -13,7 +13,9 @@ from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.corrections import SUFFIX
+from ostraka.client.typed_json.failures import reason_of
 from ostraka.errors import Refused, TooLarge
 from ostraka.model.declarations import fields_of
 
@@ -50,7 +52,7 @@ class Rewrite(Generic[Row]):
         self._type: Final = row_type
         self._indexes: Final = indexes
         self._function: Final = function
-        self._reader: Final = row_type.codec_class(old_class or row_type.row_class, key=row_type.key_names)
+        self._reader: Final = Codec(old_class or row_type.row_class)
         self._old_reader: Final = self._reader if old_class else None
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
         self._step_rows = MAX_STEP_ROWS
@@ -96,11 +98,13 @@ class Rewrite(Generic[Row]):
         return progress
 
     async def _rewrite(self, t: AsyncTransaction, pair: KeyValue, indexed: Sequence[KeyField]) -> None:
-        is_validated = await self._indexes.is_validated(pair.mod_revision)
-        row = self._reader.read(self._type.with_defaults(pair.value, indexed), is_validated).value
+        try:
+            row = self._reader.decode(self._type.with_defaults(pair.value, indexed))
+        except ValueError as error:
+            raise ValueError(f"a stored row does not fit its class: {reason_of(error)}") from None
         if self._function is not None and (row := await _result(self._function(row))) is None:
             raise TypeError("the function of a rewrite must return the new row")
-        key, replacing = self._type.encode(row, self._old_reader, pair.value)
+        key, _, replacing = self._type.encode(row, self._old_reader, pair.value)
         if self._indexes.row_prefix + key != pair.key:
             raise ValueError("a rewrite can't change the key of a row: copy the rows to a new collection")
         document = msgspec.json.decode(replacing(pair.value))

@@ -2,36 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 import msgspec.inspect
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField, Unsearchable
-from ostraka.client.collections.validation import (
-    is_pydantic,
-    validate_assignments,
-    validates_assignments,
-    validation_error_in,
-    warn_of_frozen_fields,
-    warn_of_skipped_checks,
-    without_values,
-)
+from ostraka.client.collections.validation import Update
 from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.failures import reason_of, validation_error_in, without_values
 from ostraka.client.typed_json.nodes import node_of
-from ostraka.client.typed_json.rules import ValueRule, codec_class
+from ostraka.client.typed_json.rules import ValueRule, dicts_for_records, is_exact, refuse_outdated
+from ostraka.client.typed_json.tables import load_columns
 from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
-from ostraka.model.shapes import set_field
 
 Row = TypeVar("Row")
 
 Names = str | tuple[str, ...]
 """The name of a field, or those of several fields."""
+
+
+class EncodedRow(NamedTuple):
+    """A new row. It no longer depends on the program's object."""
+
+    key: bytes
+    data: bytes
+    replacing: Callable[[bytes | None], bytes]
+    """From the stored JSON of the key to the JSON to store. Raises ValueError."""
 
 
 class RowType(Generic[Row]):
@@ -60,8 +62,8 @@ class RowType(Generic[Row]):
         ]
         self.key: Final = self.key_fields(key)
         self.key_names: Final = as_tuple(key)
-        self.codec_class: Final = codec_class(values)
-        self._codec: Final = self.codec_class(row_class, indexed=searched.keys(), key=self.key_names)
+        self._codec: Final = Codec(row_class)
+        self._refuses_outdated: Final = not is_exact(values) and self._codec.may_change_fields
 
     def stored_names(self, names: Names) -> tuple[str, ...]:
         """The names of fields in JSON. The class need not have them any longer."""
@@ -71,37 +73,32 @@ class RowType(Generic[Row]):
         """Describe the fields of the key, or of a declared index."""
         return tuple(self.searched[name].stored for name in self.stored_names(names))
 
-    def encode(
-        self, row: Row, reader: Codec | None = None, read_from: bytes = b"", assigned: Collection[str] = ()
-    ) -> tuple[bytes, Callable[[bytes | None], bytes]]:
-        """The encoded key of a row, and a function from the stored JSON of that key to its new JSON.
+    def load(self, given: Any) -> None:
+        """Load the expired columns of SQLModel's objects. Call it in the program's thread, which owns their session."""
+        if self._codec.has_tables:
+            load_columns(given)
 
-        Both raise TypeError or ValueError: see `Codec.encode`, also for `reader`. `read_from`: the row's JSON in a
-        rewrite. `assigned`: the names of the fields that `assign` has set.
-        """
+    def encode(self, row: Row, reader: Codec | None = None, read_from: bytes = b"") -> EncodedRow:
+        """Raises TypeError or ValueError. In a rewrite, `reader` has read the row from the JSON `read_from`."""
         if not isinstance(row, self.row_class):
             raise TypeError(f"the rows of this collection are {self.row_class.__name__}, not {type(row).__name__}")
         codec = self._codec.for_changes_of(read_from, reader) if read_from else self._codec
         with self._naming():
             unchanged = codec.encode_unchanged(row)
-            data = unchanged or codec.encode_changed(row, None)
+            data = unchanged or codec.encode_changed(row)
             key = self.key_of(data)
-            if not unchanged:
-                codec.warn_if_changed(row, data)
+            may_be_outdated = self._refuses_outdated and not unchanged
+            inputs = dicts_for_records(codec, row, data) if may_be_outdated else ()
 
         def replacing(stored: bytes | None) -> bytes:
-            if stored is None:
+            if stored is None and not may_be_outdated:
                 return data
             with self._naming():
-                new = unchanged or codec.encode_changed(row, stored)
-                if assigned and is_pydantic(self.row_class) and not validates_assignments(self.row_class):
-                    changed = self._changed_fields(assigned, stored, new)
-                    warn_of_frozen_fields(self.row_class, changed)
-                    if changed and not unchanged:
-                        warn_of_skipped_checks(row, changed, codec, new)
-                return codec.with_unknown_fields(new, stored, reader)
+                if may_be_outdated:
+                    refuse_outdated(self._codec, data, stored, inputs)
+                return data if stored is None else codec.with_unknown_fields(data, stored, reader)
 
-        return key, replacing
+        return EncodedRow(key, data, replacing)
 
     def require_fields(self, fields: Mapping[str, Any]) -> None:
         """Raise ValueError unless the class stores fields with these names, and TypeError for an iterator."""
@@ -111,21 +108,11 @@ class RowType(Generic[Row]):
             if name not in self._fields:
                 raise ValueError(f"{self.row_class.__name__} has no field {name!r}, only {', '.join(self._fields)}")
 
-    def assign(self, row: Row, fields: Mapping[str, Any]) -> None:
-        """Set fields of a row, even if it is frozen. Raises ValueError if its class validates assignments.
-
-        A copy with other fields, as from `dataclasses.replace`, would run the class again, and so hash a hash.
-        """
-        for name, value in fields.items():
-            set_field(row, name, value)
-        if validates_assignments(self.row_class):
-            with self._naming():
-                validate_assignments(row, {name: fields[name] for name in fields if name not in self.key_names})
-
-    def _changed_fields(self, names: Collection[str], stored: bytes, data: bytes) -> list[str]:
-        """The fields among `names` that differ between two rows' JSON, except for the fields of the key."""
-        old, new = msgspec.json.decode(stored), msgspec.json.decode(data)
-        return [name for name in names if name not in self.key_names and old.get(name) != new.get(name)]
+    def updated(self, row: Row, fields: Mapping[str, Any], stored: bytes) -> tuple[bytes, bytes]:
+        """The encoded key and the JSON of a row with these fields. Changes `row`. Raises TypeError or ValueError."""
+        with self._naming():
+            data = Update(self._codec, row, fields, self.key_names).encoded(stored)
+            return self.key_of(data), self._codec.with_unknown_fields(data, stored)
 
     def key_of(self, data: bytes) -> bytes:
         """The encoded key in a row's JSON. Raises ValueError."""
@@ -141,7 +128,7 @@ class RowType(Generic[Row]):
         except (ValueError, RecursionError):
             with self._naming(key):  # Only here: around each read, it would double the cost.
                 raise
-        is_open = read.may_vary or read.needs_validation or (self._defaulted and lacks_field(data, self._defaulted))
+        is_open = read.may_vary or (self._defaulted and lacks_field(data, self._defaulted))
         return read.value, not is_open
 
     def read_plain(self, stored: list[bytes]) -> list[Row] | None:
@@ -151,22 +138,21 @@ class RowType(Generic[Row]):
             return None
         return rows
 
-    def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField], is_validated: bool) -> tuple[Row, bytes]:
+    def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField]) -> tuple[Row, bytes]:
         """The row, and the JSON that must be stored so that later reads and the indexes agree with it.
 
-        `indexed`: the fields of the stored indexes. `is_validated`: see `Codec.read`. Raises ValueError.
+        `indexed`: the fields of the stored indexes. Raises ValueError.
         """
         with self._naming(key):
             document = msgspec.json.decode(data, type=dict)
             missing = [field for field in indexed if field.name in self.searched and field.name not in document]
             seen = self.with_defaults(data, indexed)
-            row = self._codec.read(seen, is_validated).value
+            row = self._codec.decode(seen)
             own = node_of(row).json if missing else {}
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
             if (completed := self._codec.completed(seen, computed)) == seen and not computed:
                 return row, data
-            row = self._codec.read(completed, is_validated).value
-            return row, completed if is_validated else self._codec.for_changes_of(completed).encode(row, completed)
+            return self._codec.decode(completed), completed
 
     def check_form(self, name: str, rows: Sequence[tuple[bytes, bool]]) -> bool:
         """Raise Refused if the class serializes a field in another way than these rows have it.
@@ -217,14 +203,12 @@ class RowType(Generic[Row]):
 
     @contextmanager
     def _naming(self, key: bytes | None = None) -> Iterator[None]:
-        """Name the row in an error, and leave out the values that pydantic quotes. No `key`: it is the new row."""
+        """Name the row in an error, and leave out the values that it quotes. No `key`: it is the new row."""
         try:
             yield
         except (ValueError, RecursionError, msgspec.DecodeError) as error:
-            reason, cause = str(error), None
-            if (quoting := validation_error_in(error)) is not None:
-                cause = without_values([quoting])
-                reason = reason.replace(str(quoting), str(cause))
+            reason, quoting = reason_of(error), validation_error_in(error)
+            cause = None if quoting is None else without_values([quoting])
             name = "the new row" if key is None else repr(key)
             # A stored row gives no cause, so that a service does not blame it on the request.
             raise ValueError(f"{name} is no valid {self.row_class.__name__}: {reason}") from (None if key else cause)

@@ -1,18 +1,20 @@
 """A program's own values as JSON, for rows and sagas: the types of msgspec, and models of pydantic.
 
-- `codec`           `Codec`: the default rule for writing and reading a value;
-- `rules`           the choice of an explicit rule: `exact` or `recomputed`;
+- `codec`           `Codec`: writes a value, and reads it as it was stored;
+- `rules`           the refusal of a value that its class would correct, and the option `values`;
+- `runs`            the runs of a class that show what it would change;
 - `plain`           the JSON of msgspec and pydantic, without checks; `frozen_dates` adds freezegun's dates;
 - `aliases`         the keys for models of pydantic that ignore the names of their fields;
-- `tables`          the validation that SQLModel's tables skip;
+- `tables`          the validation that SQLModel's tables and pydantic's dataclasses skip;
 - `unchecked`       stored values that their class refuses by now; `unchecked_models` has those of pydantic;
+- `unions`          the stored classes of a union's members;
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `losses`          the changes in which data would vanish;
-- `corrections`     the types, time zones and assignments that a class would not return;
+- `corrections`     the types and time zones that a class would not return;
 - `hooks`           the code that a class runs for each record;
-- `derived`         the fields that a class computes; `origins` shows whether a program has assigned them;
 - `unknown_fields`  the stored fields that a class lacks;
-- `advice`          warnings about a class whose intent is unclear.
+- `failures`        the errors of a validation, without values;
+- `advice`          warnings that are logged once.
 """
 
 from ostraka.client.typed_json.codec import Codec

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import lru_cache, reduce
+from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -49,7 +50,7 @@ class AliasedInput:
         """`is_stored`: the keys are names. Otherwise a key that is both a name and an alias means the alias."""
         self._kind: Final = kind
         self._is_stored: Final = is_stored
-        self._definitions: Final = _definitions(kind)
+        self._definitions: Final = definitions_of(kind)
         self._unplaced: Final[set[Any]] = set()  # Keys that only the class's own code can bring to their fields.
 
     def of_record(self, value: Any) -> Any:
@@ -163,11 +164,25 @@ def with_aliases(kind: Any, validate_json: Callable[[bytes], Any], restores: boo
 @lru_cache(maxsize=1024)
 def takes_names(kind: Any, name: str) -> bool:
     """True if an assignment to this field may have `by_name`. A key that is a name and an alias would set both."""
-    return not any(map(_has_ambiguous_names, _schemas_in(_field_place(kind, name).schema, _definitions(kind))))
+    return not any(map(_has_ambiguous_names, _schemas_in(_field_place(kind, name).schema, definitions_of(kind))))
+
+
+def schemas_of(kind: Any) -> Iterator[Schema]:
+    """All schemas with which pydantic validates a class."""
+    return _schemas_in(_schema_of(kind), definitions_of(kind))
+
+
+@lru_cache(maxsize=1024)
+def validator_of_fields(kind: Any) -> Any:
+    """pydantic's validator for a dict with the fields of a class, without the validators of the whole record."""
+    definitions = definitions_of(kind)
+    record = next(_alternatives(_Place(_schema_of(kind), True, {}), definitions))
+    schema = {"type": "definitions", "schema": record.schema, "definitions": list(definitions.values())}
+    return import_module("pydantic_core").SchemaValidator(schema, record.config)
 
 
 def _field_place(kind: Any, name: str) -> _Place:
-    record = next(_alternatives(_Place(_schema_of(kind), True, {}), _definitions(kind)))
+    record = next(_alternatives(_Place(_schema_of(kind), True, {}), definitions_of(kind)))
     return _Place(_fields(record.schema).get(name, {}).get("schema", {"type": "any"}), True, record.config)
 
 
@@ -222,13 +237,13 @@ def _fit(value: Any, place: _Place) -> int:
 
 @lru_cache(maxsize=1024)
 def _needs_aliases(kind: Any) -> bool:
-    schema, definitions = _schema_of(kind), _definitions(kind)
+    schema, definitions = _schema_of(kind), definitions_of(kind)
     has_aliases = any("validation_alias" in inner for inner in _schemas_in(schema, definitions))
     return has_aliases and _has_own_init(schema, definitions)
 
 
 @lru_cache(maxsize=1024)
-def _definitions(kind: Any) -> dict[str, Schema]:
+def definitions_of(kind: Any) -> dict[str, Schema]:
     return {schema["ref"]: schema for schema in _schemas_in(_schema_of(kind), {}) if "ref" in schema}
 
 

@@ -1,4 +1,4 @@
-"""`Codec`: the JSON of rows, and of the data and results of sagas.
+"""`Codec`: the JSON of rows, and of the data and results of sagas. A read returns what is stored.
 
 Follows:  docs/use/collections.md, "Values"; docs/decisions/0058-one-rule-for-values.md.
 Evidence: tests/client/typed_json/test_codec.py, tests/releases/values.
@@ -9,24 +9,42 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from copy import copy
-from datetime import UTC, date, datetime
-from typing import Any, ClassVar, Final
+from functools import partial
+from typing import Any, Final
 
 import msgspec
 
 from ostraka.client.signals import is_from_signal
-from ostraka.client.typed_json import plain
-from ostraka.client.typed_json.advice import warn_once
+from ostraka.client.typed_json import plain, unchecked
+from ostraka.client.typed_json.aliases import with_aliases
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
-from ostraka.client.typed_json.derived import derived_fields, sets_from_clock, source_of
-from ostraka.client.typed_json.hooks import hooks_of, validators_of
-from ostraka.client.typed_json.losses import changes, is_loss
+from ostraka.client.typed_json.failures import failures_of, reason_of
+from ostraka.client.typed_json.hooks import hooks_of, may_change_fields
+from ostraka.client.typed_json.losses import changes, excluded_fields, is_loss, keeps_data, refuse_excluded
 from ostraka.client.typed_json.nodes import Node, node_of
-from ostraka.client.typed_json.origins import Verdicts, origin_of, remember
-from ostraka.client.typed_json.tables import convert_tables, validate_tables
+from ostraka.client.typed_json.tables import (
+    convert_tables,
+    is_pydantic_dataclass,
+    load_columns,
+    validate_dataclass,
+    validate_tables,
+)
+from ostraka.client.typed_json.unchecked_models import decode_model, takes_raw_input
+from ostraka.client.typed_json.unions import add_classes, has_unions, misread_parts
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
-from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, is_table, records_in, types_of
-from ostraka.model.differences import Difference, Steps, differences, is_same_data, with_part
+from ostraka.model.declarations import (
+    DeclaredField,
+    Types,
+    classes_of,
+    fields_of,
+    is_model,
+    is_table,
+    item_types,
+    records_in,
+    types_of,
+)
+from ostraka.model.differences import differences, with_part
+from ostraka.model.shapes import set_field
 
 _CORRECTION: Final = f'{SUFFIX}"'.encode()
 
@@ -34,179 +52,194 @@ _CORRECTION: Final = f'{SUFFIX}"'.encode()
 class Decoded(msgspec.Struct):
     value: Any
     may_vary: bool = False  # The JSON lacks a field whose default may differ at the next read: see `completed`.
-    needs_validation: bool = False  # The value is right only if the writer has validated it: see `read`.
 
 
 class Codec:
-    """The JSON of values with one annotation.
+    """The JSON of values with one annotation. Their fields return as they were given, whatever code their class runs.
 
-    The class may not change the fields `key` at all, nor the fields `indexed` when it reads them.
-
-    This class has the default rule, which infers from a class's code whether an assigned value must stay. Released
-    programs depend on its results, so it gets no further case. Subclasses have the explicit rules: see `rules`.
+    The class still runs at each read, to parse the JSON. Then each field that it has changed gets its stored value.
+    Its checks can refuse a write, but no read: they may depend on the clock or on settings, or be newer than the value.
     """
 
-    _guesses: ClassVar[bool] = True
-    _keeps_assignments: ClassVar[bool] = True
     _checks_tables = True
+    _unchecked: UncheckedCodec | None = None
 
-    def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
+    def __init__(self, annotation: Any) -> None:
         self._annotation: Final = annotation
         self._parse: Final = self._decoder()
-        self._types: Final = types_of(annotation)
-        self._indexed: Final = indexed
-        self._key: Final = key
-        self._unindexed: Final = type(self)(annotation, key=key) if indexed else self
+        self.types: Final = types_of(annotation)
         self._allowed: Final = _allowed_keys(annotation)
-        records = records_in(self._types)
+        records = records_in(self.types)
         fields = [field for kind in records for field in (fields_of(kind) or {}).values()]
-        self._names: Final = {field.stored_name for field in fields}
         self._factories: Final = {field.stored_name for field in fields if field.has_factory}
         self._has_hooks: Final = any(map(hooks_of, records))
-        self._has_derived: Final = self._needs_origins(records)
+        self.has_excluded: Final = any(map(excluded_fields, records))
+        self._has_unions: Final = has_unions(self.types)
         self._uses_pydantic: Final = any(hasattr(kind, "__pydantic_validator__") for kind in records)
-        self._has_tables: Final = any(map(is_table, records))
+        is_msgspec = not (is_model(annotation) or _needs_pydantic(annotation))
+        self._skips_validators: Final = is_msgspec and any(map(is_pydantic_dataclass, records))
+        self.has_tables: Final = any(map(is_table, records))
+        self.may_change_fields: Final = any(map(may_change_fields, records))
+        nested = records_in(tuple(kind for field in fields for kind in field.types)) if self.may_change_fields else []
+        # If True, the levels of records are run one by one: see `runs`.
+        self.has_nested_hooks: Final = any(map(may_change_fields, nested)) and not any(
+            takes_raw_input(kind) for kind in records if hasattr(kind, "__pydantic_validator__")
+        )
 
     def _decoder(self) -> Callable[[bytes], Any]:
-        return plain.decoder(self._annotation)
+        if _needs_pydantic(self._annotation):
+            validate = partial(self._annotation.__pydantic_validator__.validate_json, by_alias=False, by_name=True)
+            return with_aliases(self._annotation, validate, restores=True)
+        return plain.decoder(self._annotation, restores=True)
+
+    def without_checks(self) -> UncheckedCodec:
+        """The codec for values that need only have the right types."""
+        if self._unchecked is None:
+            self._unchecked = UncheckedCodec(self._annotation)
+        return self._unchecked
+
+    # ---- Running the class -------------------------------------------------------------------------------------------
+
+    def validated(self, data: bytes) -> Any:
+        """The class's result for this JSON, with all of its checks. Raises ValueError, or the error of a hook."""
+        value = self._parsed(data)
+        if self._skips_validators:
+            self._validate_dataclasses(Node(value, msgspec.json.decode(data)))
+        return value
+
+    def _validate_dataclasses(self, parsed: Node) -> None:
+        for _, record in reversed(list(parsed.records())):
+            if is_pydantic_dataclass(type(record.value)):
+                # msgspec has run only its `__post_init__`. That is undone, since pydantic runs it again.
+                for name, part in record.parts.items():
+                    if not any(part.records()) and plain.encode(part.value) != plain.encode(part.json):
+                        self._restore(record, str(name), part)
+                validate_dataclass(record.value)
+
+    def computed(self, data: bytes) -> Any:
+        """As `validated`, but the checks that fail are skipped. Raises ValueError if the types don't fit."""
+        try:
+            return self.validated(data)
+        except Exception as error:  # A validator may raise anything.
+            if is_from_signal(error):
+                raise
+            return self.without_checks()._parsed(data)
+
+    def _parsed(self, data: bytes) -> Any:
+        """The value as msgspec or pydantic builds it."""
+        try:
+            if self._allowed or data.find(_CORRECTION) >= 0:
+                json = without_corrections(msgspec.json.decode(data))
+                data = msgspec.json.encode(json)
+                if self._allowed and isinstance(json, dict) and not json.keys() <= self._allowed:
+                    with suppress(ValueError, msgspec.DecodeError):  # A validator may take the other keys.
+                        return self._decode(data)
+                    data = msgspec.json.encode({key: value for key, value in json.items() if key in self._allowed})
+            return self._decode(data)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None
 
     def _decode(self, data: bytes) -> Any:
         value = self._parse(data)
-        if self._has_tables:
+        if self.has_tables:
             (validate_tables if self._checks_tables else convert_tables)(value)
         return value
 
-    def _needs_origins(self, records: list[Any]) -> bool:
-        return any(map(derived_fields, records))
-
     # ---- Writing -----------------------------------------------------------------------------------------------------
 
-    def encode(self, value: Any, replacing: bytes | None = None, reader: Codec | None = None) -> bytes:
-        """The JSON of a value as its class validates it, with the unknown fields of the JSON that it replaces.
+    def encode(self, value: Any, replacing: bytes | None = None) -> bytes:
+        """The JSON of a value, with the unknown fields of the JSON that it replaces.
 
-        `reader`: the codec that has read that JSON, if it is another one. Then the fields of its class are not kept.
-        Raises TypeError or ValueError if the value does not fit its class, or if data would vanish.
+        Raises TypeError or ValueError if the value does not fit its class, or would not return as it is.
         """
-        data = self.encode_unchanged(value) or self.encode_changed(value, replacing)
-        return data if replacing is None else self.with_unknown_fields(data, replacing, reader)
-
-    def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
-        """The codec that writes a value back after it was read from this JSON. `reader`: see `encode`."""
-        return self
+        data = self.encode_unchanged(value) or self.encode_changed(value)
+        return data if replacing is None else self.with_unknown_fields(data, replacing)
 
     def encode_unchanged(self, value: Any) -> bytes | None:
         """The JSON of a value, if its class returns just this value from it. Raises TypeError or ValueError."""
+        if self.has_tables:
+            load_columns(value)
         try:
             data = msgspec.json.encode(node_of(value).json)
-            restored = self._validated(data)
-            if any(differences(value, restored, self._types)) or plain.encode(restored) != data or _CORRECTION in data:
+            restored = self.validated(data) if self._skips_validators else self._parsed(data)
+            if any(differences(value, restored, self.types)) or plain.encode(restored) != data or _CORRECTION in data:
                 return None
         except RecursionError:
             raise ValueError("it is nested too deeply, or contains itself") from None
-        if self._has_derived:
-            remember(value, {})
-        return data
+        if self.has_excluded:
+            refuse_excluded(value)
+        return self._with_classes(value, data) if self._has_unions else data
 
-    def encode_changed(self, value: Any, stored: bytes | None) -> bytes:
-        """Encode a value for which `encode_unchanged` has returned None.
+    def encode_changed(self, value: Any) -> bytes:
+        """Encode a value for which `encode_unchanged` has returned None."""
+        refuse_excluded(value)
+        return self.encode_copy(self.copy_of(value))
 
-        Start with the class's result, so that indexes see what readers see, and put back the parts that stay.
-        """
-        given = node_of(value)
-        result = self._validated(data := msgspec.json.encode(given.json))
-        changed = list(changes(value, result, self._types))
-        old = None
-        with suppress(ValueError):
-            old = node_of(self.decode(stored)) if stored and self._has_derived else None
-        computed, unstable = node_of(result), {path for path, _ in self._unstable(result)}
-        kept: list[Difference] = []
-        verdicts: Verdicts = {}
+    def copy_of(self, value: Any) -> Any:
+        """A value as a read would return it, with its declared types. Raises ValueError if it would lose data."""
+        result = self._decoded_copy(value)
+        changed = list(changes(value, result, self.types))
         for change in changed:
-            path, field = change.path, _derived_field(given, change.path)
-            if not field and is_loss(change, value, result):
+            if is_loss(change, value, result) or not keeps_data(change.before, change.after):
                 raise ValueError(str(change))
-            stays = is_same_data(change.before, change.after) or bool(path and path[0] in self._key)
-            stays = stays or (_is_stamp(given, computed, path, data) and self._has_same_inputs(stored, computed, path))
-            if field and not stays:
-                stays = self._stays(field, given, computed, old, data, path in unstable)
-                verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
-            if stays or (path in unstable and not field):
-                kept.append(change)
-        if self._has_derived:
-            remember(value, verdicts)
-        for change in kept:
+        for change in changed:
             result = with_part(result, change.path, change.before)
-        # Without its correction, an assignment to an indexed field would look outdated at the next write.
-        return self._unindexed._corrected(result, node_of(result).json)
+        return result
 
-    def _stays(
-        self, path: Steps, given: Node, computed: Node, old: Node | None, data: bytes, is_unstable: bool
-    ) -> bool:
-        """True if a derived field is stored as the program has it, although its class gives another value.
+    def encode_copy(self, value: Any) -> bytes:
+        """Encode a result of `copy_of`. So indexes see converted parts as readers do."""
+        return self._corrected(value, node_of(value).json)
 
-        `given`: the program's value, whose JSON is `data`. `computed`: the class's result. `old`: the stored value.
-        """
-        *_, record, part = given.along(path)
-        kind, name, result = type(record.value), str(path[-1]), computed.at(path)
-        may_move = moment_in(part.json) is not None and (is_unstable or source_of(kind, name) != "fields")
-        if result is None or (not may_move and (is_unstable or not self._keeps_assignments)):
-            return is_unstable
-        # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
-        own = origin_of(record.value)
-        origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
-        has_same_inputs = origin is not None and (original := _computed(kind, origin.data, name)) == result.json
-        if origin is not None and may_move and not has_same_inputs and _is_later(original, result.json):
-            # Perhaps only the clock has moved between the two runs. Then a third one gives no earlier time.
-            has_same_inputs = not _is_later(original, _computed(kind, plain.encode(record.value), name))
-        if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
-            return has_same_inputs and origin.stays.get(name, may_move)
-        if is_unstable:
-            return True
-        # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
-        self._advise(kind, name)
-        return bool(own and has_same_inputs and derived_fields(kind)[name]) or (may_move and _is_today(result, data))
-
-    def warn_if_changed(self, value: Any, data: bytes) -> None:
-        """Advise an explicit rule if a value does not return from its result of `encode`."""
-        for change in changes(value, self.decode(data), self._types) if self._guesses else ():
-            if not is_same_data(change.before, change.after):
-                steps = zip(node_of(value).along(change.path), change.path, strict=False)
-                if fields := [(type(node.value), str(step)) for node, step in steps if node.fields]:
-                    self._advise(*fields[-1])
-                    return
-
-    def overruled_parts(self, data: bytes) -> Iterator[Difference]:
-        """The parts that a read returns as they are stored, although the class gives other values."""
-        return differences(self.decode(data), self._validated(data), self._types)
-
-    def _advise(self, kind: type, name: str) -> None:
-        if self._guesses:
-            warn_once(
-                f"{kind.__name__} sets its field {name} again at each read and write, so a read may not return what "
-                'was written. Give its collection or saga values="exact" to keep the given value, or '
-                'values="recomputed" to let the class decide'
-            )
-
-    def _has_same_inputs(self, stored: bytes | None, computed: Node, path: Steps) -> bool:
-        """False if the class computes another value for this part from the stored JSON than for the new value."""
-        with suppress(ValueError):
-            before, after = node_of(self._validated(stored)).at(path) if stored else None, computed.at(path)
-            return not (before and after) or before.json == after.json
-        return True
+    def _decoded_copy(self, value: Any) -> Any:
+        return self.decode(msgspec.json.encode(node_of(value).json))
 
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
         decoded = self.decode(msgspec.json.encode(json))
-        if changed := list(changes(value, decoded, self._types)):
+        if changed := list(changes(value, decoded, self.types)):
             add_corrections(Node(decoded, json), changed)
             decoded = self.decode(msgspec.json.encode(json))
-            for change in changes(value, decoded, self._types):
+            for change in changes(value, decoded, self.types):
                 if is_loss(change, value, decoded):
                     raise ValueError(str(change))
-        return msgspec.json.encode(json)
+        # Classes are added last: they must not replace a correction, which older readers need.
+        return self._with_classes(value, msgspec.json.encode(json))
+
+    def _with_classes(self, value: Any, data: bytes) -> bytes:
+        if not self._has_unions:
+            return data
+        add_classes(root := Node(value, msgspec.json.decode(data)))
+        return msgspec.json.encode(root.json)
+
+    def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
+        """The codec that writes a value back after it was read from this JSON. `reader`: see `with_unknown_fields`.
+
+        A check that the stored value already fails must not stop a rewrite or a saga halfway.
+        """
+        try:
+            value = (reader or self).validated(stored)
+        except Exception as error:  # noqa: BLE001 - a validator may raise anything.
+            old_failures = failures_of(error)
+        else:
+            if not (self._has_unions and any(misread_parts(Node(value, msgspec.json.decode(stored))))):
+                return self
+            old_failures = set()
+        codec = copy(self.without_checks())
+        codec.check = partial(self._refuse_new_failures, old_failures)
+        return codec
+
+    def _refuse_new_failures(self, old_failures: set[str], value: Any) -> None:
+        try:
+            self.validated(msgspec.json.encode(node_of(value).json))
+        except Exception as error:
+            if not failures_of(error) <= old_failures:
+                raise
 
     def with_unknown_fields(self, data: bytes, stored: bytes, reader: Codec | None = None) -> bytes:
-        """A result of `encode`, with the fields of `stored` that the class lacks. Raises ValueError."""
+        """A result of `encode`, with the fields of `stored` that the class lacks. Raises ValueError.
+
+        `reader`: the codec that has read that JSON, if it is another one. Then the fields of its class are not kept.
+        """
         try:
             json, old_json = msgspec.json.decode(data), msgspec.json.decode(stored)
         except (ValueError, msgspec.DecodeError):
@@ -238,10 +271,11 @@ class Codec:
         for target, members in unknown:
             target.update(members)
         try:
-            if not any(differences(before, self._uncorrected(new.json), self._types)):
+            if not any(differences(before, self._uncorrected(new.json), self.types)):
                 return True
         except ValueError as error:
-            raise ValueError(f"its class forbids a stored field, which would be lost: allow it ({error})") from None
+            reason = reason_of(error)
+            raise ValueError(f"its class forbids a stored field, which would be lost: allow it ({reason})") from None
         for target, members in unknown:
             for key in members:
                 del target[key]
@@ -256,42 +290,36 @@ class Codec:
         """The value in this JSON. Raises ValueError if it does not fit the annotation."""
         return self.read(data).value
 
-    def read(self, data: bytes, is_validated: bool = True) -> Decoded:
-        """Run the class on stored JSON, and put back the parts that stay. Raises ValueError.
-
-        The class can't be skipped: it parses what serializers have written, and converts the values of older classes.
-        `is_validated`: False if the writer may have stored outdated derived fields, as releases before 0.4.0 did.
-        """
+    def read(self, data: bytes) -> Decoded:
+        """As `decode`. The error may quote stored values: see `reason_of`."""
         try:
-            value = self._validated(data)
+            return self._read(data)
         except Exception as error:  # A validator may raise anything.
-            if not (self._has_tables and self._checks_tables) or is_from_signal(error):
+            if is_from_signal(error):
                 raise
-            # Earlier releases stored tables without validation. A program must read such a row to repair it.
-            unchecked = copy(self)
-            unchecked._checks_tables = False
-            return unchecked.read(data, is_validated)
-        corrected: Verdicts = {}
+            with suppress(TypeError, ValueError):  # If the types don't fit either, the class has the better message.
+                return self.without_checks().read(data)
+            raise
+
+    def _read(self, data: bytes) -> Decoded:
+        # The class can't be skipped: it parses what serializers have written, and converts the values of older classes.
+        value = self._parsed(data)
         if (again := plain.encode(value)) == data:
-            decoded = Decoded(value)
-        else:
-            json, added = msgspec.json.decode(data), dict[str, Any]()
-            is_changed = _compare(json, msgspec.json.decode(again), added) or not added.keys() <= self._names
-            made = [added[name] for name in self._factories.intersection(added)]
-            may_vary = any(map(_is_generated, made))
-            if not may_vary and (made or (added and self._has_hooks)):
-                may_vary = plain.encode(self._validated(data)) != again
-            value, needs_validation = self._put_back(Node(value, json), data, is_changed, is_validated)
-            if _CORRECTION in data:
-                corrected = apply_corrections(Node(value, json), self._unvalidated)
-            decoded = Decoded(value, may_vary, needs_validation)
-        if self._has_derived:
-            remember(value, corrected)
-        return decoded
+            return Decoded(value)
+        json, added = msgspec.json.decode(data), dict[str, Any]()
+        _find_added(json, msgspec.json.decode(again), added)
+        made = [added[name] for name in self._factories.intersection(added)]
+        may_vary = any(map(_is_generated, made))
+        if not may_vary and (made or (added and self._has_hooks)):
+            may_vary = plain.encode(self._parsed(data)) != again
+        value = self._put_back(Node(value, json))
+        if _CORRECTION in data:
+            apply_corrections(Node(value, json))
+        return Decoded(value, may_vary)
 
     def read_plain(self, stored: list[bytes]) -> list[Any] | None:
         """The values of `read`, faster. None unless the class has no code, and would write each as it is stored."""
-        if self._has_hooks or self._has_derived or self._uses_pydantic or _CORRECTION in b"".join(stored):
+        if self._has_hooks or self._uses_pydantic or _CORRECTION in b"".join(stored):
             return None
         try:
             values = [*map(msgspec.json.Decoder(self._annotation).decode, stored)]
@@ -299,43 +327,27 @@ class Codec:
         except (TypeError, ValueError, RecursionError, msgspec.DecodeError):
             return None
 
-    def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:
-        """The class's result with the stored parts that stay, and `Decoded.needs_validation`."""
-        value, needs_validation = stored.value, False
-        for path, types, if_validated in list(self._kept(stored, data, is_validated)) if is_changed else ():
-            if path and (part := stored.at(path)) is not None:
-                value = with_part(value, path, self._unvalidated(part, types))
-                needs_validation |= if_validated
-        return value, needs_validation
+    def _put_back(self, stored: Node) -> Any:
+        """The class's result, with the stored value in each field that the class has changed."""
+        # Inner parts come first, since their paths lead through the misread classes.
+        for path, part, kind in reversed(list(misread_parts(stored))) if self._has_unions else ():
+            written = UncheckedCodec(kind).decode(msgspec.json.encode(part.json))
+            stored = Node(with_part(stored.value, path, written), stored.json)
+        # A field is decoded anew as a whole, since its class may have sorted or extended it.
+        for record in _outer_records(Node(stored.value, without_corrections(stored.json))):
+            own = node_of(record.value).json
+            for name, part in record.parts.items():
+                current = own if record.is_root_model else own.get(part.slot)
+                if plain.encode(current) != plain.encode(part.json):
+                    self._restore(record, str(name), part)
+        return stored.value
 
-    def _kept(self, stored: Node, data: bytes, is_validated: bool) -> Iterator[tuple[Steps, Types, bool]]:
-        """The parts that get their stored value back. True: only because the writer has validated it."""
-        own = node_of(stored.value)
-        unstable = dict(self._unstable(stored.value))
-        for path, types in unstable.items():
-            if (before := stored.at(path)) and (after := own.at(path)) and before.json != after.json:
-                yield path, types, False
-        for parent, record in stored.records():
-            for step, before in record.parts.items():
-                path, name, kind = (*parent, step), str(step), type(record.value)
-                if not (after := own.at(path)) or before.json == after.json or path in unstable:
-                    continue
-                source = source_of(kind, name) if name in derived_fields(kind) else "fields"
-                has_moved = source != "fields" and _is_later(after.json, before.json)  # Clocks only move ahead.
-                if source != "fields":
-                    self._advise(kind, name)
-                is_from_clock = has_moved and (source == "clock" or _is_today(after, data))
-                if (not parent and name in self._key) or is_from_clock or _is_stamp(stored, own, path, data):
-                    yield path, record.fields[name].types, False
-                elif is_validated and (has_moved or (not parent and name in self._indexed)):
-                    yield path, record.fields[name].types, True
-
-    def _unstable(self, value: Any) -> Iterator[tuple[Steps, Types]]:
-        """The parts of a class's result that it changes again, such as a hash. Only their first result is right."""
-        with suppress(ValueError):  # For example, a default does not fit its type.
-            for difference in list(differences(value, self._validated(plain.encode(value)), self._types)):
-                if not is_same_data(difference.before, difference.after):
-                    yield difference.path, difference.types
+    def _restore(self, record: Node, name: str, part: Node) -> None:
+        declared = fields_of(type(record.value)) or {}
+        set_field(record.value, name, self._unvalidated(part, declared[name].types))
+        if not _agrees(node_of(record.value).parts[name], part.json):
+            # A serializer has written this form, so only the class can parse it.
+            set_field(record.value, name, part.value)
 
     def _unvalidated(self, part: Node, types: Types) -> Any:
         """A stored part with its declared type, but without its field's validators. Without such a type: as it is."""
@@ -348,20 +360,6 @@ class Codec:
             with suppress(TypeError, ValueError):
                 return type(self)(kind).decode(data)
         return part.value
-
-    def _validated(self, data: bytes) -> Any:
-        """The value as msgspec or pydantic builds it."""
-        try:
-            if self._allowed or data.find(_CORRECTION) >= 0:
-                json = without_corrections(msgspec.json.decode(data))
-                data = msgspec.json.encode(json)
-                if self._allowed and isinstance(json, dict) and not json.keys() <= self._allowed:
-                    with suppress(ValueError, msgspec.DecodeError):  # A validator may take the other keys.
-                        return self._decode(data)
-                    data = msgspec.json.encode({key: value for key, value in json.items() if key in self._allowed})
-            return self._decode(data)
-        except msgspec.DecodeError as error:
-            raise ValueError(str(error)) from None
 
     def completed(self, data: bytes, also: Collection[str] = ()) -> bytes:
         """This JSON with the missing fields whose defaults vary, such as `default_factory=uuid4`. Raises ValueError.
@@ -380,7 +378,7 @@ class Codec:
             if field.stored_name not in record.json
         ]
         own, is_changed = node_of(stored.value), False
-        paths = [difference.path for difference in differences(stored.value, self.decode(data), self._types)]
+        paths = [difference.path for difference in differences(stored.value, self.decode(data), self.types)]
         varying = {path[:length] for path in paths for length in range(len(path) + 1)}
         for record, field, path in missing:
             is_needed = path in varying or (record is stored and field.stored_name in also)
@@ -389,69 +387,85 @@ class Codec:
         return self._corrected(stored.value, stored.json) if is_changed else data
 
 
-def _derived_field(given: Node, path: Steps) -> Steps:
-    """The path of the derived field that contains a part; empty if there is none."""
-    for depth, record in enumerate(given.along(path)[:-1]):
-        if path[depth] in derived_fields(type(record.value)):
-            return path[: depth + 1]
-    return ()
+class UncheckedCodec(Codec):
+    """The same rule for values that need only have the right types."""
+
+    _checks_tables = False
+    check: Callable[[Any], None] | None = None  # Refuses a value before it is written.
+
+    def _decoder(self) -> Callable[[bytes], Any]:
+        if _needs_pydantic(self._annotation):
+            return partial(decode_model, model=self._annotation)
+        return partial(unchecked.decode, annotation=self._annotation)
+
+    def validated(self, data: bytes) -> Any:
+        return self._parsed(data)
+
+    def encode_unchanged(self, value: Any) -> bytes | None:
+        if self.check is not None:
+            self.check(value)
+        return super().encode_unchanged(value)
+
+    def _decoded_copy(self, value: Any) -> Any:
+        return self.decode(self._with_classes(value, msgspec.json.encode(node_of(value).json)))
+
+    def _corrected(self, value: Any, json: Any) -> bytes:
+        marked = self._with_classes(value, msgspec.json.encode(json))
+        return super()._corrected(value, msgspec.json.decode(marked))
+
+    def read(self, data: bytes) -> Decoded:
+        decoded = self._read(data)
+        # A skipped validator may also have been a parser, such as one from cents to euros.
+        if not _agrees(node_of(decoded.value), without_corrections(msgspec.json.decode(data))):
+            raise ValueError("only a validator that refuses it can parse it")
+        return decoded
 
 
-def _computed(kind: type, data: bytes, name: str) -> Any:
-    """The JSON of a derived field, as its class now computes it for this record."""
-    with suppress(ValueError, msgspec.DecodeError, KeyError):
-        return node_of(plain.decode(data, kind)).parts[name].json
-    return None
-
-
-def moment_in(json: Any) -> datetime | None:
-    """The date or time in this JSON, if it has one."""
-    with suppress(ValueError):
-        return datetime.fromisoformat(json) if isinstance(json, str) and json[4:5] == json[7:8] == "-" else None
-    return None
-
-
-def _is_later(one: Any, other: Any) -> bool:
-    first, second = moment_in(one), moment_in(other)
-    return bool(first and second and (first.tzinfo is None) == (second.tzinfo is None) and first > second)
-
-
-def _is_today(result: Node, given: bytes) -> bool:
-    """True if the class has taken a date from the clock: it is today's, and none of the given fields has it."""
-    moment = moment_in(result.json)
-    today = (date.today(), datetime.now(UTC).date())
-    return moment is not None and moment.date() in today and result.json[:10].encode() not in given
-
-
-def _is_stamp(given: Node, computed: Node, path: Steps, data: bytes) -> bool:
-    """True if an outer record has set this date from the clock, as with `self.audit.created = date.today()`."""
-    before, after = given.at(path), computed.at(path)
-    if not (path and before and after and _is_later(after.json, before.json)):
+def _needs_pydantic(kind: Any) -> bool:
+    """True for a dataclass of pydantic with a type that msgspec can't decode, such as `FutureDatetime`."""
+    if is_model(kind) or not hasattr(kind, "__pydantic_validator__"):
         return False
-    *outer, record, _ = given.along(path)
-    kinds = [type(part.value) for part in outer if part.fields]
-    if not (_is_today(after, data) or any(sets_from_clock(kind, str(path[-1])) for kind in kinds)):
+    types = [cls for field in (fields_of(kind) or {}).values() for cls in (*field.types, *item_types(field.types))]
+    return any(cls.__module__.startswith("pydantic.") for cls in types)
+
+
+def _outer_records(node: Node) -> Iterator[Node]:
+    if node.fields or node.is_root_model:
+        yield node
+    else:
+        for part in node.parts.values():
+            yield from _outer_records(part)
+
+
+def _agrees(own: Node, stored: Any) -> bool:
+    """True if a value has this JSON, except for the order of sets, and fields that only one side has."""
+    if own.json == stored:
+        return True
+    if own.is_root_model:
+        return _agrees(own.parts["root"], stored)
+    if isinstance(own.value, set | frozenset) and isinstance(stored, list):
+        return sorted(map(plain.encode, own.json)) == sorted(map(plain.encode, stored))
+    if own.is_scalar or type(own.json) is not type(stored):
         return False
-    return path[-1] in record.fields and not (
-        hooks_of(kind := type(record.value)) or validators_of(kind, str(path[-1]))
-    )
+    slots = stored if isinstance(stored, dict) else range(len(stored))
+    return all(_agrees(part, stored[part.slot]) for part in own.parts.values() if part.slot in slots)
 
 
-def _compare(stored: Any, own: Any, added: dict[str, Any]) -> bool:
-    """True if two JSON values differ in a part that both have. Puts the keys that only `own` has into `added`."""
+def _find_added(stored: Any, own: Any, added: dict[str, Any]) -> None:
+    """Put the keys that only `own` has into `added`, at all levels of two JSON values."""
     if stored == own:
-        return False
+        return
     if type(stored) is type(own) is dict:
         for key in own.keys() - stored.keys():
             if key not in added or not added[key]:
                 added[key] = own[key]
-                _compare({}, own[key], added)
-        if stored.items() <= own.items():
-            return False
-        return sum(_compare(part, own[key], added) for key, part in stored.items() if key in own) > 0
-    if type(stored) is type(own) is list and len(stored) == len(own):
-        return sum(map(_compare, stored, own, [added] * len(own))) > 0
-    return True
+                _find_added({}, own[key], added)
+        if not stored.items() <= own.items():
+            for key in stored.keys() & own.keys():
+                _find_added(stored[key], own[key], added)
+    elif type(stored) is type(own) is list and len(stored) == len(own):
+        for part, other in zip(stored, own, strict=True):
+            _find_added(part, other, added)
 
 
 def _is_generated(json: Any) -> bool:

@@ -2,15 +2,14 @@
 
 The field `due` has them in the key `due@python`.
 
-They have types, time zones, and values that a program has assigned to a derived field. A program that lacks the field
-keeps both keys as unknown fields. A correction has a checksum of its field, and is ignored after a program that knows
-no corrections has changed that field.
+They have types and time zones. A program that lacks the field keeps both keys as unknown fields. A correction has a
+checksum of its field, and is ignored after a program that knows no corrections has changed that field.
 """
 
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 from zlib import crc32
@@ -18,16 +17,11 @@ from zoneinfo import ZoneInfoNotFoundError
 
 import msgspec
 
-from ostraka.client.typed_json.derived import derived_fields
 from ostraka.client.typed_json.nodes import Node
-from ostraka.client.typed_json.origins import Verdicts
-from ostraka.model.declarations import Types
 from ostraka.model.differences import Difference, corrected, encode_corrections, is_same_data
 from ostraka.model.shapes import set_field
 
 SUFFIX: Final = "@python"
-
-_AS_STORED: Final = encode_corrections([])  # For an assigned value that a correction can't contain, such as an enum.
 
 
 def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
@@ -36,13 +30,11 @@ def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
     for change in found:
         nodes = decoded.along(change.path)
         depths = [depth for depth, node in enumerate(nodes[:-1]) if node.fields]
-        is_same = is_same_data(change.before, change.after)
-        if depths and (is_same or any(change.path[at] in derived_fields(type(nodes[at].value)) for at in depths)):
+        # Other data gets no correction, which would reveal what a serializer has hidden.
+        if depths and is_same_data(change.before, change.after):
             part = change._replace(path=change.path[depths[-1] + 1 :])
-            # A correction must not reveal what a serializer has hidden.
-            is_named = _can_encode(part) and (is_same or is_same_data(change.before, nodes[-1].json))
-            if is_named or not is_same:
-                by_field.setdefault((nodes[depths[-1]], nodes[depths[-1] + 1]), []).extend([part] * is_named)
+            if _can_encode(part):
+                by_field.setdefault((nodes[depths[-1]], nodes[depths[-1] + 1]), []).append(part)
     for (record, field), parts in by_field.items():
         record.json[f"{field.slot}{SUFFIX}"] = [checksum_of(field), b64encode(encode_corrections(parts)).decode()]
 
@@ -53,24 +45,18 @@ def _can_encode(part: Difference) -> bool:
     return False
 
 
-def apply_corrections(decoded: Node, as_stored: Callable[[Node, Types], Any]) -> Verdicts:
-    """Change a decoded value as its JSON says. Returns the corrected fields. Raises ValueError."""
-    applied: Verdicts = {}
+def apply_corrections(decoded: Node) -> None:
+    """Change a decoded value as its JSON says. Raises ValueError."""
     for _, record in list(decoded.records()):
         for name, field in record.parts.items():
             match record.json.get(f"{field.slot}{SUFFIX}"):
                 case [checksum, str(text)] if checksum == checksum_of(field):
                     try:
-                        if (corrections := b64decode(text)) == _AS_STORED:
-                            set_field(record.value, str(name), as_stored(field, record.fields[str(name)].types))
-                        else:
-                            set_field(record.value, str(name), corrected(field.value, corrections))
+                        set_field(record.value, str(name), corrected(field.value, b64decode(text)))
                     except ZoneInfoNotFoundError:  # The zone is newer than this program's. The time keeps its offset.
                         continue
                     except (LookupError, TypeError) as error:
-                        raise ValueError(f"{field.slot}{SUFFIX} can't be applied: {error}") from None
-                    applied.setdefault(id(record.value), {})[str(name)] = True
-    return applied
+                        raise ValueError(f"{field.slot}{SUFFIX} can't be applied: {type(error).__name__}") from None
 
 
 def without_corrections(json: Any) -> Any:

@@ -1,20 +1,16 @@
-"""The code that a class runs for each new record: its hooks and validators, and the functions that they call."""
+"""The code that a class runs for each new record: its hooks and validators."""
 
 from __future__ import annotations
 
-import dis
-import inspect
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
-from itertools import islice
-from types import CodeType, FunctionType, MethodType
+from inspect import signature
+from types import SimpleNamespace
 from typing import Any, Final
 
-from ostraka.model.declarations import is_model, records_in
-
-MAX_FUNCTIONS: Final = 64  # Functions whose calls are followed. The nearest ones come first, and libraries last.
+from ostraka.client.typed_json.aliases import schemas_of
+from ostraka.model.declarations import is_model
 
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
+_CONVERSIONS: Final = ("strip_whitespace", "to_lower", "to_upper")
 
 
 def hooks_of(kind: Any) -> list[Any]:
@@ -25,64 +21,28 @@ def hooks_of(kind: Any) -> list[Any]:
     return hooks + [validator.func for validator in validators]
 
 
-def validators_of(kind: Any, name: str) -> list[Any]:
-    """The functions with which pydantic validates one field."""
-    if not is_model(kind) or name not in kind.model_fields:
-        return []
-    decorated = [
-        validator
-        for validator in kind.__pydantic_decorators__.field_validators.values()
-        if name in validator.info.fields
-    ]
-    annotated = [
-        validator for validator in kind.model_fields[name].metadata if type(validator).__name__.endswith("Validator")
-    ]
-    return [getattr(validator, "func", None) for validator in (*decorated, *annotated)]
+def may_change_fields(kind: Any) -> bool:
+    """False if a class only converts values to their types, and checks constraints."""
+    if hooks_of(kind):
+        return True
+    return hasattr(kind, "__pydantic_validator__") and any(map(_runs_code, schemas_of(kind)))
 
 
-def statements_of(kind: Any, callers: Iterable[Any]) -> Iterator[tuple[FunctionType, list[dis.Instruction]]]:
-    """The statements of these functions, and of all that they may call. Each includes the conditions before it."""
-    functions = _functions(callers)
-    for function in islice(functions, MAX_FUNCTIONS):
-        steps, start = list(dis.get_instructions(function)), 0
-        functions += [callee for callee in named_functions(kind, function, names_in(steps)) if callee not in functions]
-        for end in range(1, len(steps) + 1):
-            if end == len(steps) or (_is_effect(steps[end - 1]) and steps[end].starts_line):
-                yield function, steps[start:end]
-                start = end
+def _runs_code(schema: dict[str, Any]) -> bool:
+    if schema.get("type", "").startswith("function") or schema.get("custom_init") or schema.get("post_init"):
+        return True
+    return any(schema.get(option) or schema.get("config", {}).get(f"str_{option}") for option in _CONVERSIONS)
 
 
-def named_functions(kind: Any, caller: FunctionType, names: Collection[Any]) -> list[FunctionType]:
-    """The functions that these names may mean in a caller: its variables, their attributes, and methods of records."""
-    scope = dict(caller.__globals__)
-    for name, cell in zip(caller.__code__.co_freevars, caller.__closure__ or (), strict=True):
-        with suppress(ValueError):  # The variable has no value yet.
-            scope[name] = cell.cell_contents
-    variables = [scope[name] for name in sorted(names) if name in scope]
-    owners = (*variables, *records_in((kind,)))
-    return _functions(
-        variables + [inspect.getattr_static(owner, name, None) for owner in owners for name in sorted(names)]
-    )
-
-
-def names_in(steps: Iterable[dis.Instruction]) -> set[str]:
-    """All names and texts in these steps, also in comprehensions and lambdas."""
-    all_operands = [operand for step in steps for operand in operands(step)]
-    inner = [names_in(dis.get_instructions(operand)) for operand in all_operands if isinstance(operand, CodeType)]
-    return {operand for operand in all_operands if isinstance(operand, str)}.union(*inner)
-
-
-def operands(step: dis.Instruction) -> tuple[Any, ...]:
-    """The names or constants of a step. Since Python 3.13, one step may load two variables."""
-    return step.argval if isinstance(step.argval, tuple) else (step.argval,)
-
-
-def _is_effect(step: dis.Instruction) -> bool:
-    return step.opname.startswith(("STORE_", "POP_TOP", "RAISE_"))
-
-
-def _functions(values: Iterable[Any]) -> list[FunctionType]:
-    """The functions among these values. `isinstance` would run the code of proxies, such as Flask's `request`."""
-    inner = {MethodType: "__func__", classmethod: "__func__", staticmethod: "__func__", property: "fget"}
-    unwrapped = [getattr(value, inner[type(value)]) if type(value) in inner else value for value in values]
-    return [value for value in unwrapped if type(value) is FunctionType]
+def run_hooks(record: Any) -> None:
+    """Run the methods that follow the validation of a record's fields, as its constructor would."""
+    kind = type(record)
+    if is_model(kind):
+        record.model_post_init(None)
+    elif hook := getattr(record, "__post_init__", None) or getattr(record, "__attrs_post_init__", None):
+        hook()
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    for validator in decorators.model_validators.values() if decorators else ():
+        if validator.info.mode == "after":
+            takes_info = len(signature(validator.func).parameters) > 1
+            validator.func(record, *[SimpleNamespace(context=None, mode="json")] * takes_info)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import suppress
 from enum import Enum
 from typing import Any
 
-from ostraka.model.declarations import Types, fields_of
-from ostraka.model.differences import Difference, Steps, differences, parts_of
+from ostraka.client.typed_json import plain
+from ostraka.model.declarations import Types, fields_of, is_model
+from ostraka.model.differences import Difference, Steps, differences, is_same_data, parts_of
 from ostraka.model.shapes import get_field
 
 
@@ -42,6 +44,48 @@ def is_loss(change: Difference, value: Any, decoded: Any) -> bool:
     if any(hasattr(part, "get_secret_value") for part in parts_of(before)):
         return any(_is_stars(part) for part in parts_of(after))
     return _count_non_finite(before) > _count_non_finite(after) and any(part is None for part in parts_of(after))
+
+
+def keeps_data(before: Any, after: Any) -> bool:
+    """As `is_same_data`, to which all secrets look the same, and no model looks like its dict."""
+    return (is_same_data(before, after) or _has_same_json(before, after)) and _secrets_in(before) == _secrets_in(after)
+
+
+def excluded_fields(kind: Any) -> list[str]:
+    """The fields of a model that have `exclude=True`."""
+    return [name for name, info in kind.model_fields.items() if info.exclude] if is_model(kind) else []
+
+
+def refuse_excluded(value: Any) -> None:
+    """Raise ValueError if an excluded field has another value than a read would give it."""
+    for record in parts_of(value):
+        for name in excluded_fields(kind := type(record)):
+            returned = kind.model_fields[name].default
+            with suppress(Exception):  # A validator may raise anything.
+                returned = get_field(plain.decode(plain.encode(record), kind), name)
+            if any(differences(get_field(record, name, None), returned, (Any,))):
+                raise ValueError(
+                    f"{kind.__name__}.{name} has exclude=True, so its value would be lost: remove that option, or "
+                    "make the field a private attribute"
+                )
+
+
+def _has_same_json(before: Any, after: Any) -> bool:
+    models = {type(part) for part in parts_of(before) if is_model(type(part))}
+    with suppress(TypeError, ValueError):
+        return bool(models) and not any(map(_has_serializers, models)) and plain.encode(before) == plain.encode(after)
+    return False
+
+
+def _has_serializers(model: Any) -> bool:
+    options = [option for info in model.model_fields.values() for option in info.metadata]
+    decorators = model.__pydantic_decorators__
+    is_annotated = any(type(option).__name__.endswith("Serializer") for option in options)
+    return bool(is_annotated or decorators.field_serializers or decorators.model_serializers)
+
+
+def _secrets_in(value: Any) -> list[Any]:
+    return [part.get_secret_value() for part in parts_of(value) if hasattr(part, "get_secret_value")]
 
 
 def _has_data(value: Any, default: Any) -> bool:

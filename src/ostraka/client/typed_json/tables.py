@@ -1,4 +1,6 @@
-"""Validates SQLModel's classes with `table=True`. Their constructor, which pydantic calls, takes any value unchecked.
+"""The validation that decoding skips: that of SQLModel's classes with `table=True`, and of pydantic's dataclasses.
+
+The constructor of a table, which pydantic calls, takes any value unchecked. msgspec calls no constructor at all.
 
 Evidence: tests/client/collections/test_sqlmodel.py.
 """
@@ -11,8 +13,16 @@ from importlib import import_module
 from typing import Any
 
 from ostraka.client.typed_json.aliases import AliasedInput
-from ostraka.model.declarations import is_table
+from ostraka.model.declarations import fields_of, is_model, is_table
 from ostraka.model.differences import parts_of
+from ostraka.model.shapes import get_field, set_field
+
+
+def load_columns(value: Any) -> None:
+    """Let SQLAlchemy load the columns that have expired at a commit. pydantic would omit them."""
+    for record in parts_of(value):
+        for name in fields_of(type(record)) or () if is_table(type(record)) else ():
+            get_field(record, name, None)
 
 
 def validate_tables(value: Any) -> None:
@@ -27,6 +37,24 @@ def convert_tables(value: Any) -> None:
     for record in parts_of(value):
         if is_table(type(record)):
             _convert(record)
+
+
+def is_pydantic_dataclass(kind: Any) -> bool:
+    return hasattr(kind, "__pydantic_validator__") and not is_model(kind)
+
+
+def validate_dataclass(record: Any) -> None:
+    """Validate a dataclass of pydantic, in place. Raises ValueError."""
+    kind: Any = type(record)
+    declared = kind.__pydantic_fields__
+    if any(info.init_var for info in declared.values()):  # It is not stored, so the constructor can't run again.
+        return
+    given = {name: getattr(record, name) for name, info in declared.items() if info.init is not False}
+    # As in a table, a default need not fit its type.
+    given = {name: part for name, part in given.items() if not (part is None and declared[name].default is None)}
+    checked = kind.__pydantic_validator__.validate_python(given, strict=False, by_alias=False, by_name=True)
+    for name in declared:
+        set_field(record, name, getattr(checked, name, None))
 
 
 def _validate(record: Any) -> None:
@@ -46,10 +74,6 @@ def _validate(record: Any) -> None:
         )
     except AttributeError:  # The fields are valid, but a validator needs SQLAlchemy's state, which `checked` lacks.
         _convert(record)
-    except import_module("pydantic").ValidationError as error:
-        if not all(detail["type"] == "missing" and len(detail["loc"]) == 1 for detail in error.errors()):
-            raise
-        _convert(record)  # A table may leave a column unset, for which SQL has a default.
     else:
         vars(record).update({name: vars(checked)[name] for name in kind.model_fields})
         object.__setattr__(record, "__pydantic_private__", checked.__pydantic_private__)

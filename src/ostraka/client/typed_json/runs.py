@@ -1,0 +1,67 @@
+"""Runs of a class on a value's JSON, which show the fields that it would change.
+
+Decoding runs all classes at once, so an invoice would sum its lines after they have got today's prices. Its constructor
+takes the lines as they are. So each level of nested records gets its own run, in which the others stay as they are.
+
+Evidence: tests/client/typed_json/test_value_rules.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from ostraka.client.typed_json.codec import Codec
+from ostraka.client.typed_json.corrections import without_corrections
+from ostraka.client.typed_json.hooks import run_hooks
+from ostraka.client.typed_json.nodes import Node, node_of
+from ostraka.client.typed_json.unchecked_models import validate_alone
+from ostraka.model.declarations import fields_of, is_model
+from ostraka.model.differences import Steps, parts_of
+from ostraka.model.shapes import get_field, set_field
+
+Run = Callable[[bytes], Any]
+"""From JSON to a new value that has the class's results. Failed checks are skipped. Raises ValueError."""
+
+
+def runs_for(codec: Codec, value: Any) -> list[Run]:
+    """The runs that cover all records in a value, the innermost first."""
+    if not codec.has_nested_hooks:
+        return [codec.computed]
+    levels = {0, *(len(names_in(path)) for path, _ in node_of(value).records())}
+    return [partial(_run_level, codec, level) for level in sorted(levels, reverse=True)]
+
+
+def names_in(path: Steps) -> list[str]:
+    """A path without the positions in lists and dicts."""
+    return [step for step in path if isinstance(step, str)]
+
+
+def _run_level(codec: Codec, level: int, data: bytes) -> Any:
+    root = Node(codec.decode(data), without_corrections(msgspec.json.decode(data)))
+    for record in [record for path, record in root.records() if len(names_in(path)) == level]:
+        if hasattr(record.value, "__pydantic_validator__"):
+            result = validate_alone(type(record.value), _input_of(record))
+            for name in record.fields:
+                set_field(record.value, name, get_field(result, name, None))
+        else:
+            with suppress(Exception):
+                run_hooks(record.value)
+    return root.value
+
+
+def _input_of(record: Node) -> dict[str, Any]:
+    """A record's fields for pydantic. A model's validators get what its serializers have written, as in a read."""
+    is_serialized = is_model(type(record.value))
+    return {
+        str(name): part.json if is_serialized and not _has_records(part.value) else part.value
+        for name, part in record.parts.items()
+    }
+
+
+def _has_records(value: Any) -> bool:
+    return any(fields_of(type(part)) is not None for part in parts_of(value))

@@ -224,7 +224,8 @@ def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes, monkeypat
         shutil.rmtree(f"{N1}/data")
         for file in (own, admin):
             file.unlink(missing_ok=True)
-        holder.write_text(newest)
+        if holder:
+            holder.write_text(newest)
         method(nodes)
 
     def assert_revoked():

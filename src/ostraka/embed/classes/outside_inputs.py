@@ -137,7 +137,7 @@ class InputSearch:
             use = _Use(location, value, method.receiver if owner is None else owner, calls.get(end), end in reported)
             if value is super:
                 yield from self._overridden(use, code.co_name)
-            elif value is None and step.opname in _ATTRIBUTE_LOADS:
+            elif owner is None and value is None and step.opname in _ATTRIBUTE_LOADS:
                 yield from self._methods_named(use, step.argval)
             else:
                 yield use

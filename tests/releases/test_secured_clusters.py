@@ -42,11 +42,11 @@ def output(*command):
 
 
 @contextmanager
-def serving(command, port, *flags, awaits_restore=False):
+def serving(command, port, *flags, restores=""):
     with subprocess.Popen([*command, "--config-file", "cluster/n1/ostraka.yaml", *flags]) as server:
         try:
-            if awaits_restore:
-                until(lambda: main(["backup", "restore", "--newest", "--config", ADMIN]) == 0, "the restore")
+            if restores:
+                until(lambda: main(["backup", "restore", restores, "--config", ADMIN]) == 0, "the restore")
             until(lambda: has_users(port), "the member has users")
             yield
         finally:
@@ -78,13 +78,10 @@ def test_the_folders_of_init_and_their_regular_backups_work(released):
         assert main(["init", "--renew"]) == main(["init", "--add-user", "second", "--prefix", "/second/"]) == 0
     Path("cluster/n1/data").rename("lost")
     settings = Path("cluster/n1/ostraka.yaml").read_text()
-    awaits_restore = "await-restore: true" in settings
-    with serving(SERVE, port, "--backup-interval", "1000h", awaits_restore=awaits_restore):
+    choice = "--newest" if "await-restore: true" in settings else str(old[-1])
+    with serving(SERVE, port, "--backup-interval", "1000h", restores="" if "auto-restore" in settings else choice):
         admin = ("--config", ADMIN, "--timeout", str(WHILE_STARTING))
-        if awaits_restore or "auto-restore: true" in settings:
-            until(lambda: main(["get", "/shop/key", *admin]) == 0, "the member has restored its backup")
-        else:
-            assert main(["backup", "restore", str(old[-1]), *admin]) == 0
+        until(lambda: main(["get", "/shop/key", *admin]) == 0, "the member has restored its backup")
         use_shop(b"old")
 
 

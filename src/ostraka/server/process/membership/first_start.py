@@ -29,9 +29,11 @@ ANSWER_TIMEOUT: Final = 1.0  # Seconds after which a listed member counts as abs
 
 async def may_bootstrap(config: ServerConfig, hello: wire.Hello) -> bool:
     """False if the cluster may have been lost, so that `discovery` must decide. Raises OstrakaError, OSError."""
+    if config.engine.signs and not config.looks_for_backups:
+        return True
     responses = await _ask_listed_members(config, hello)
     if config.engine.signs:  # The others may lie, so no response prevents the start.
-        if config.looks_for_backups and not any(response.cluster for response in responses.values()):
+        if not any(response.cluster for response in responses.values()):
             _refuse_beside_backups(config, await backup_search.Searches(config).first())
         return True
     for url, response in responses.items():

@@ -292,7 +292,8 @@ class AsyncTransaction(AsyncBasicKV):
                 self._sessions.slots.release(self._attempts)
         if refusal is not None:
             raise Refused(f"the transaction wrote nothing, since {refusal}")
-        with suppress(OstrakaError):  # The transaction has succeeded, and later readers try again.
+        # An error must not hide a commit. Later readers try these writes again.
+        with suppress(OstrakaError) if self.revision else nullcontext():
             for write in self._afterwards.values() if kind is None else ():
                 await write.store()
 

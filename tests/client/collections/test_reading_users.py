@@ -1,6 +1,7 @@
 """A user who may only read looks up rows that lack a field with a varying default. It can't store that default."""
 
 from dataclasses import dataclass, field
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -21,13 +22,18 @@ class Task:
     rank: int = field(default_factory=lambda: 5)
 
 
+@dataclass
+class TaskWithToken(Task):
+    token: UUID = field(default_factory=uuid4)
+
+
 def tasks_of(client):
     return client.collection("tasks", Task, key="id", indexes=["rank"], values="exact")
 
 
 @pytest.fixture
-def users(tmp_path):
-    """The tasks as a writer and a reader see them. Task 1 was stored without its rank."""
+def cluster(tmp_path):
+    """The user ann may only read. Task 1 was stored without its rank."""
     with virtual_cluster(tmp_path, seed=1) as cluster:
         cluster.found(1)
         admin = cluster.client()
@@ -43,7 +49,13 @@ def users(tmp_path):
             "auth enable",
         ):
             cluster.run(*command.split())
-        yield [tasks_of(cluster.client(user=name, password="secret")) for name in ("root", "ann")]
+        yield cluster
+
+
+@pytest.fixture
+def users(cluster):
+    """The tasks as a writer and a reader see them."""
+    return [tasks_of(cluster.client(user=name, password="secret")) for name in ("root", "ann")]
 
 
 def test_an_end_does_not_take_a_varying_default_for_none(users):
@@ -59,3 +71,13 @@ def test_a_lookup_is_refused_only_if_it_would_be_wrong(users):
     assert reader.find(rank=3) == [Task(2, 3)] and reader.get(1) == Task(1, 5)
     writer.rewrite("ranks")
     assert reader.find(rank=5) == [Task(1, 5)] and reader.count(index="rank", end=4) == 1
+
+
+def test_a_default_that_differs_at_each_read_is_returned_only_once_it_is_stored(cluster):
+    root, ann = [cluster.client(user=name, password="secret") for name in ("root", "ann")]
+    writer, reader = [client.collection("tasks", TaskWithToken, key="id") for client in (root, ann)]
+    in_transaction = ann.transactional(lambda t: reader.within(t).get(2))
+    for read in (lambda: reader.get(2), lambda: list(reader.scan()), in_transaction):
+        with pytest.raises(Refused, match=r"default differs at each read.*rewrite\(\)"):
+            read()
+    assert writer.get(2) == reader.get(2) == in_transaction()

@@ -2,8 +2,8 @@
 
 A row is incomplete if it lacks a field whose default varies, such as with `default_factory=uuid4`. Its first reader
 stores that value, so that all later readers and the indexes have the same one. The write is a part of the
-program's transaction only if that one looks the row up by this field. If it is refused, only a lookup fails, and only
-if it would otherwise select the wrong rows.
+program's transaction only if that one looks the row up by this field. If it is refused, a read fails if the default
+differs at each run, and a lookup fails if it would select the wrong rows.
 """
 
 from __future__ import annotations
@@ -17,13 +17,12 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.client.collections.indexes import Indexes, IndexSchema, Unrepairable, next_step
-from ostraka.client.collections.keys import lacks_field
+from ostraka.client.collections.keys import KeyField, lacks_field
 from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.operations import prefix_end
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
-from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
 from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
 
@@ -52,14 +51,25 @@ class _StoredRow(NamedTuple):
 
 
 class _Completion(NamedTuple):
-    """The defaults that a transaction has read. They are stored after its end."""
+    """The defaults that a read has chosen. Those of a transaction are stored after its end."""
 
     reader: RowReader[Any]
     key: bytes
+    indexed: Sequence[KeyField]
     chosen: dict[bytes, bytes]
 
-    async def store(self) -> None:
-        await self.reader._complete(self.key, self.chosen)
+    async def store(self) -> bytes | None:
+        """Returns the row's JSON; None if it was not stored. Raises Refused if the next read would then differ."""
+        try:
+            return await self.reader._complete(self.key, self.chosen)
+        except OstrakaError as error:  # For example, this user may only read.
+            row_type = self.reader._type
+            if all(row_type.decode(self.key, data, self.indexed)[1] == seen for data, seen in self.chosen.items()):
+                return None
+            raise Refused(
+                f"a row lacks a field of {row_type.row_class.__name__} whose default differs at each read, and storing "
+                f"it has failed ({error}): let a program that can write call rewrite()"
+            ) from error
 
 
 class RowReader(Generic[Row]):
@@ -86,17 +96,11 @@ class RowReader(Generic[Row]):
         row, completed = await self._indexes.decode(t, key, data, revision)
         if completed == data:
             return row, data
-        warn_once(
-            f"stored rows lack a field of {self._type.row_class.__name__} whose default varies. Their first reader "
-            "stores it, if it may write. To store all at once, call rewrite()"
-        )
+        completion = _Completion(self, key, (await self._indexes.schema(t)).indexed, {data: completed})
         if self._own is not None:
-            completion = self._own._afterwards.setdefault(key, _Completion(self, key, {}))
-            completed = completion.chosen.setdefault(data, completed)
-        else:
-            with suppress(OstrakaError):  # For example, this user may only read.
-                if (stored := await self._complete(key, {data: completed})) is not None:
-                    completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
+            completed = self._own._afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
+        elif (stored := await completion.store()) is not None:
+            completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
         return await self._indexes.decode(t, key, completed, UNCOMMITTED)
 
     async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:

@@ -14,7 +14,6 @@
 - `hooks`           the code that a class runs for each record;
 - `unknown_fields`  the stored fields that a class lacks;
 - `failures`        the errors of a validation, without values;
-- `advice`          warnings that are logged once.
 """
 
 from ostraka.client.typed_json.codec import Codec

@@ -200,6 +200,6 @@ def test_generated_programs_get_what_their_authors_expect_or_an_error(endpoint):
             for step in programs.results(connected, seed, "run", "present"):
                 context = seed, step, programs.Program(seed).source
                 if "refusal" in step:
-                    assert step["is_unchanged"], context
+                    assert step["has_reason"] and step["is_unchanged"], context
                     break
                 assert set(step["wrong"]) <= STAYS_AS_STORED and not step["missed"], context

@@ -67,6 +67,8 @@ def change_of(before, present):
         if "refusal" in new:
             if not new["is_unchanged"]:
                 return "a refused put has changed the row"
+            if not new["has_reason"]:
+                return "a correct object was refused"
             return change if "refusal" in old or change != "the same" else "stopped"
         if "refusal" in old:
             return "an error has gone"

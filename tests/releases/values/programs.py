@@ -13,9 +13,9 @@ from zoneinfo import ZoneInfo
 from ostraka.client import Client
 
 if __package__:
-    from .traits import PRELUDE, TRAITS
+    from .traits import PRELUDE, STAYS_AS_STORED, TRAITS
 else:
-    from traits import PRELUDE, TRAITS
+    from traits import PRELUDE, STAYS_AS_STORED, TRAITS
 
 STEPS = 5
 HEADS = {
@@ -77,17 +77,25 @@ class Program:
         try:
             rows.put(self.names["row"])
         except ValueError as error:
-            return {"refusal": str(error), "is_unchanged": self.observe(rows) == before}
+            # A class that overwrites an assigned field is a reason, even if the object is as its author wants it.
+            excused = {name for each in self.traits if each.assigns_derived for name in each.fields}
+            has_reason = set(self.wrong_fields(self.names["row"])) - STAYS_AS_STORED or any(
+                f"`{name}`" in str(error) for name in excused
+            )
+            return {"refusal": str(error), "has_reason": bool(has_reason), "is_unchanged": self.observe(rows) == before}
         return self.observe(rows)
 
     def observe(self, rows):
         """The row's fields, the names of those that their author does not expect, and the indexes that miss the row."""
-        self.execute("\n".join(each.always for each in self.traits))
-        row, right = attempt(rows.get, 1), self.names["right"]
+        row = attempt(rows.get, 1)
         fields = {name: exact(getattr(row, name, ...)) for name in self.fields}
-        wrong = [name for name in self.fields if fields[name] != exact(getattr(right, name))]
         missed = [name for name in self.indexes if not (row and attempt(rows.find, **{name: getattr(row, name)}))]
-        return {"fields": fields, "wrong": wrong, "missed": missed}
+        return {"fields": fields, "wrong": self.wrong_fields(row), "missed": missed}
+
+    def wrong_fields(self, row):
+        self.execute("\n".join(each.always for each in self.traits))
+        right = self.names["right"]
+        return [name for name in self.fields if exact(getattr(row, name, ...)) != exact(getattr(right, name))]
 
 
 def attempt(function, *arguments, **keywords):

@@ -150,7 +150,7 @@ def test_a_stale_total_is_stored_only_with_exact(client):
         lines.rewrite("stale", lambda row: setattr(row, "count", 2) or row)
 
 
-@pytest.mark.parametrize(("values", "reason"), [("exakt", '"exact" or omitted'), ("recomputed", "remove the option")])
+@pytest.mark.parametrize(("values", "reason"), [("exakt", '"exact" or omitted'), ("recomputed", "omit the option")])
 def test_other_options_are_refused(client, values, reason):
     with pytest.raises(ValueError, match=reason):
         client.collection("lines", Line, key="price", values=values)

@@ -65,7 +65,7 @@ def refuse_excluded(value: Any) -> None:
                 returned = get_field(plain.decode(plain.encode(record), kind), name)
             if any(differences(get_field(record, name, None), returned, (Any,))):
                 raise ValueError(
-                    f"{kind.__name__}.{name} has exclude=True, so its value would be lost: remove that option, or "
+                    f"{kind.__name__}.{name} has exclude=True, so its value would be lost: omit that option, or "
                     "make the field a private attribute"
                 )
 

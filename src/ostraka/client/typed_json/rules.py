@@ -29,7 +29,7 @@ def is_exact(values: str | None) -> bool:
     """True if values are stored even if their class would correct them. Raises ValueError."""
     if values == "recomputed":
         raise ValueError(
-            'values="recomputed" no longer exists: remove the option. Reads then return what is stored. Change rows '
+            'values="recomputed" no longer exists: omit the option. Reads then return what is stored. Change rows '
             "with update(), which computes the fields that follow, and make a field a property if each read must "
             "compute it"
         )

@@ -64,6 +64,7 @@ class AsyncMirror:
         self._following: asyncio.Task[None] | None = None
         self._is_inherited = False  # True after a fork, until this process updates its copy.
         self._is_unused = True  # True until the keys were read.
+        self._failure: OstrakaError | None = None  # The error that has ended the updates.
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -96,6 +97,7 @@ class AsyncMirror:
             return
         self.pairs, self.revision = snapshot
         self._is_unused = False
+        self._failure = None
         if self._is_inherited:
             self._is_inherited, self.lost = False, AsyncLoss()
         self._following = self._client._calls.in_background(self._follow())
@@ -107,9 +109,12 @@ class AsyncMirror:
                 following.get_loop().call_soon_threadsafe(following.cancel)
 
     def _contents(self) -> dict[bytes, KeyValue]:
-        """The pairs for a reader. Raises Refused before the first read of the keys."""
+        """The pairs for a reader. Raises Refused before the first read of the keys, and after the updates fail."""
         if self._is_unused:
             raise Refused(f"this {type(self).__name__} has not read {self.prefix!r} yet: enter it with `async with`")
+        if self._failure is not None:
+            outdated = f"the copy of {self.prefix!r} gets no more updates ({self._failure})"
+            raise Refused(f"{outdated}: remove that cause, and create a new copy") from self._failure
         return self.pairs
 
     async def __aexit__(self, *exception: object) -> None:
@@ -147,6 +152,8 @@ class AsyncMirror:
         except OstrakaError as error:
             reason = str(error)
             log.error("changes of %r are no longer followed: %s", self.prefix, error)
+            if not self._client._calls.endpoints.closed:
+                self._failure = error
         finally:
             self.lost.set(reason)
 

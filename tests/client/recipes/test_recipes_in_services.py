@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from ostraka.client import AsyncClient, Client, Delete, Put
-from ostraka.errors import Refused, Unavailable
+from ostraka.errors import PermissionDenied, Refused, Unavailable
 from ostraka.recipes import (
     AsyncConfiguration,
     AsyncQueue,
@@ -61,6 +61,20 @@ def test_a_dropped_copy_ends_its_watch(member):
         del settings
         gc.collect()
         assert lost.wait(60)
+
+
+async def test_a_copy_whose_updates_are_refused_gives_no_old_values(endpoint, monkeypatch):
+    async def refuse(deadline):
+        raise PermissionDenied("the role is gone")
+
+    async with AsyncClient([endpoint]) as client:
+        await client.put("app/level", "info")
+        monkeypatch.setattr(client._calls, "for_stream", refuse)
+        async with AsyncConfiguration(client, "app/") as settings, AsyncRegistry(client, "mail") as registry:
+            await asyncio.gather(settings.lost.wait(), registry.lost.wait())
+            for read in (lambda: settings.get("level"), settings.snapshot, registry.instances):
+                with pytest.raises(Refused, match=r"no more updates \(the role is gone\)"):
+                    read()
 
 
 async def test_a_copy_for_asyncio_that_was_never_entered_raises(member):

@@ -16,10 +16,11 @@ from msgspec.structs import replace
 from ostraka.client import typed_json
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.failures import reason_of
+from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.rules import dicts_for_records, json_of, refuse_outdated
 from ostraka.errors import ConfigurationError
-from ostraka.model.declarations import types_of
-from ostraka.model.differences import differences
+from ostraka.model.declarations import fields_of, types_of
+from ostraka.model.differences import differences, parts_of
 from ostraka.model.shapes import Shape, field_names, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.saga_records import DATA, Progress
@@ -50,10 +51,10 @@ class RecordValues:
         """The first record of a run, with data of the declared type. Raises TypeError or ValueError."""
         if self._types[DATA] is not Any:
             codec, converted = self._codec(DATA), typed_json.decode(typed_json.encode(data), self._types[DATA])
+            if not self._is_exact and _is_input(data, converted, codec):
+                return self.with_value(Progress(), DATA, converted)
             try:
                 declared = codec.decode(codec.encode(data))
-                if isinstance(data, dict) and not self._is_exact:
-                    declared = converted  # A dict is the input of its class, which has not run yet.
                 must_convert = _lacks_classes(data, declared) or _models(data) - _models(declared)
                 if must_convert or not any(differences(data, declared, types_of(self._types[DATA]))):
                     data = declared  # Otherwise it is stored with the names of its types.
@@ -145,6 +146,13 @@ def _stored(progress: Progress, name: str, json: bytes, tagged: bytes = b"", is_
         typed=[other for other in progress.typed if other != name] + [name] * is_typed,
         **({"data": plain} if name == DATA else {"results": progress.results | {name: plain}}),
     )
+
+
+def _is_input(data: Any, converted: Any, codec: Codec) -> bool:
+    """True if data has only dicts in place of its records, so that their classes have not run yet, and lose nothing."""
+    if any(fields_of(type(part)) is not None for part in parts_of(data)) or not _lacks_classes(data, converted):
+        return False
+    return not any(is_loss(change, data, converted) for change in changes(data, converted, codec.types))
 
 
 def _fits(value: Any, codec: Codec, json: bytes) -> bool:

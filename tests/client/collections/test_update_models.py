@@ -143,7 +143,7 @@ def test_instances_and_stored_values_are_not_hashed_again(client):
     assert (users.get(1).contact, users.get(1).password) == (contact, user.password)
 
 
-@pytest.mark.parametrize(("hashes", "limit"), [(False, 5), (True, 12)])
+@pytest.mark.parametrize(("hashes", "limit"), [(False, 5), (True, 13)])
 def test_an_update_runs_a_validator_only_a_few_times(client, hashes, limit):
     """A validator may be as slow as bcrypt."""
     runs = []

@@ -214,7 +214,50 @@ def test_a_time_from_the_clock_stays_unless_its_inputs_change(client):
     tokens.put(Token(1, hours=3))
 
 
-@pytest.mark.parametrize("kind", ["dataclass", "after model", "field"])
+class WithInit(pydantic.BaseModel):
+    def __init__(self, **fields):
+        super().__init__(**fields)
+
+
+@pytest.mark.parametrize("place", ["__post_init__", "after", "__init__"])
+def test_validate_assignment_hashes_once_wherever_the_class_does_it(client, place):
+    def hashed(row):
+        object.__setattr__(row, "password", f"#{row.password}")
+        return row
+
+    def init(row, **fields):
+        pydantic.BaseModel.__init__(row, **fields)
+        hashed(row)
+
+    hook = {"after": pydantic.model_validator(mode="after")(hashed), "__init__": init}.get(place, hashed)
+    members = {"__annotations__": {"id": int, "password": str}, "__module__": __name__, place: hook}
+    config = pydantic.ConfigDict(validate_assignment=True)
+    if place == "__init__":
+        user = type(pydantic.BaseModel)("User", (pydantic.BaseModel,), members | {"model_config": config})
+    else:
+        user = pydantic.dataclasses.dataclass(type("User", (), members), config=config)
+    users = client.collection("users", user, key="id")
+    users.put(user(id=1, password="a"))
+    assert users.update(1, password="b").password == users.get(1).password == "#b"
+
+
+def test_a_saga_gives_dicts_to_their_class_and_loses_no_value(client):
+    class Login(pydantic.BaseModel):
+        pin: str = pydantic.Field("", exclude=True)
+
+    prices, logins = Saga("prices", data_type=list[Price]), Saga("logins", data_type=Login)
+    for saga in (prices, logins):
+
+        @saga.step
+        def look(step):
+            return step.data[0].cents
+
+    assert prices.run(client, "1", [{"cents": 3, "log": []}]) == {"look": 300}
+    with pytest.raises((TypeError, ValueError), match="exclude=True"):
+        logins.run(client, "1", Login(pin="4711"))
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "after model", "field", "before model", "own init"])
 def test_a_total_is_computed_from_the_lines_as_they_are(client, kind):
     rate = 2
 
@@ -240,7 +283,10 @@ def test_a_total_is_computed_from_the_lines_as_they_are(client, kind):
             )
             return pydantic.create_model(name, **fields)
         validators = {"hook": pydantic.model_validator(mode="after")(hook)}
-        return pydantic.create_model(name, __validators__=validators, **fields)
+        if kind == "before model":
+            validators["other"] = pydantic.model_validator(mode="before")(lambda cls, given: given)
+        base = WithInit if kind == "own init" else pydantic.BaseModel
+        return pydantic.create_model(name, __base__=base, __validators__=validators, **fields)
 
     item = made("Item", price, count=(int, 1), cents=(int, 0))
     bill = made("Bill", add, id=(int, 1), items=(tuple[item, ...], ()), postage=(int, 0), total=(int, 0))

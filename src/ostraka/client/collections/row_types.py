@@ -15,6 +15,7 @@ from ostraka.client.collections.search_fields import SearchField, Unsearchable
 from ostraka.client.collections.validation import Update
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.failures import reason_of, validation_error_in, without_values
+from ostraka.client.typed_json.losses import excluded_fields
 from ostraka.client.typed_json.nodes import node_of
 from ostraka.client.typed_json.rules import ValueRule, dicts_for_records, is_exact, refuse_outdated
 from ostraka.client.typed_json.tables import load_columns
@@ -105,6 +106,8 @@ class RowType(Generic[Row]):
         for name, value in fields.items():
             if isinstance(value, Iterator):
                 raise TypeError(f"the value of {name} is an iterator, which can be read only once: give a list")
+            if name in excluded_fields(self.row_class):
+                raise ValueError(f"{self.row_class.__name__}.{name} has exclude=True, so its value would be lost")
             if name not in self._fields:
                 raise ValueError(f"{self.row_class.__name__} has no field {name!r}, only {', '.join(self._fields)}")
 

@@ -128,14 +128,16 @@ class Update:
         fields = {other: get_field(self._row, other, None) for other in self._kind.__pydantic_fields__}
         validator = validator_of_fields(self._kind)
         # pydantic runs the validators of a whole record again on a given instance, in place. They have run already.
-        states = [(part, dict(vars(part))) for part in parts_of(value) if hasattr(part, "__pydantic_fields_set__")]
+        states = [
+            (part, own, get_field(part, own, None)) for part in parts_of(value) for own in fields_of(type(part)) or ()
+        ]
         try:
-            result = validator.validate_assignment(fields, name, aliased.of_field(name, value), by_name=by_name)[0][
-                name
-            ]
+            validated, *_ = validator.validate_assignment(fields, name, aliased.of_field(name, value), by_name=by_name)
         finally:
-            for instance, state in states:
-                vars(instance).update(state)
+            for instance, own, state in states:
+                if get_field(instance, own, None) is not state:
+                    set_field(instance, own, state)
+        result = validated[name]
         aliased.require_placed(result)
         return result
 
@@ -194,12 +196,8 @@ class Update:
             )
         # The value is hashed once: by the validators of its field, which have run, or else by a hook.
         value = get_field(self._row, name)
-        return self._has_no_hash(name, value)
-
-    def _has_no_hash(self, name: str, value: Any) -> bool:
-        """True if the validators of a field leave their own result alone, also in the records within it."""
-        if not hooks_of(self._kind) or any(fields_of(type(part)) is not None for part in parts_of(value)):
-            return False
+        if any(fields_of(type(part)) is not None for part in parts_of(value)):  # An instance is not validated again.
+            return any(keeps_data(part, change.before) for part in parts_of(self._given[name]))
         return keeps_data(value, self._validated_field(name, value))
 
     def _is_overwritten(self, name: str, result: Any, data: bytes) -> bool:

@@ -29,7 +29,7 @@ from ostraka.client.typed_json.tables import (
     validate_dataclass,
     validate_tables,
 )
-from ostraka.client.typed_json.unchecked_models import decode_model, takes_raw_input
+from ostraka.client.typed_json.unchecked_models import decode_model
 from ostraka.client.typed_json.unions import add_classes, has_unions, misread_parts
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
 from ostraka.model.declarations import (
@@ -82,9 +82,7 @@ class Codec:
         self.may_change_fields: Final = any(map(may_change_fields, records))
         nested = records_in(tuple(kind for field in fields for kind in field.types)) if self.may_change_fields else []
         # If True, the levels of records are run one by one: see `runs`.
-        self.has_nested_hooks: Final = any(map(may_change_fields, nested)) and not any(
-            takes_raw_input(kind) for kind in records if hasattr(kind, "__pydantic_validator__")
-        )
+        self.has_nested_hooks: Final = any(map(may_change_fields, nested))
 
     def _decoder(self) -> Callable[[bytes], Any]:
         if _needs_pydantic(self._annotation):

@@ -17,8 +17,13 @@ def hooks_of(kind: Any) -> list[Any]:
     """The methods that run after a record's fields have got their values, those of base classes first."""
     own = [base for base in reversed(kind.__mro__) if not base.__module__.startswith("pydantic.main")]
     hooks = [vars(base)[name] for base in own for name in _HOOKS if name in vars(base)]
-    validators = kind.__pydantic_decorators__.model_validators.values() if is_model(kind) else ()
-    return hooks + [validator.func for validator in validators]
+    return hooks + [validator.func for validator in model_validators_of(kind)]
+
+
+def model_validators_of(kind: Any) -> list[Any]:
+    """pydantic's validators of a whole model or dataclass."""
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    return list(decorators.model_validators.values()) if decorators else []
 
 
 def may_change_fields(kind: Any) -> bool:
@@ -41,8 +46,7 @@ def run_hooks(record: Any) -> None:
         record.model_post_init(None)
     elif hook := getattr(record, "__post_init__", None) or getattr(record, "__attrs_post_init__", None):
         hook()
-    decorators = getattr(kind, "__pydantic_decorators__", None)
-    for validator in decorators.model_validators.values() if decorators else ():
+    for validator in model_validators_of(kind):
         if validator.info.mode == "after":
             takes_info = len(signature(validator.func).parameters) > 1
             validator.func(record, *[SimpleNamespace(context=None, mode="json")] * takes_info)

@@ -46,30 +46,27 @@ def decode_model(data: bytes, model: Any) -> Any:
     return _validator(model, True).validate_json(data, by_alias=False, by_name=True)
 
 
-def validate_alone(kind: Any, fields: dict[str, Any]) -> Any:
-    """A new record, whose validators get the records in these fields as they are. Raises ValueError."""
-    return _validator_alone(kind).validate_python(fields, strict=False, by_alias=False, by_name=True)
+def validate_alone(kind: Any, fields: dict[str, Any], restore: Callable[[Any, Any], Any]) -> Any:
+    """A new record, for which the classes of nested records don't run. Raises ValueError.
 
-
-def takes_raw_input(kind: Any) -> bool:
-    """True if a class has code that expects nested records as dicts, so that `validate_alone` can't run it."""
-    validators = kind.__pydantic_decorators__.model_validators.values()
-    return getattr(kind, "__pydantic_custom_init__", False) or any(each.info.mode != "after" for each in validators)
+    `restore` gets the class and the input of each nested record, and returns that record.
+    """
+    return _validator_alone(kind, restore).validate_python(fields, strict=False, by_alias=False, by_name=True)
 
 
 @lru_cache(maxsize=1024)
-def _validator_alone(kind: Any) -> Any:
+def _validator_alone(kind: Any, restore: Callable[[Any, Any], Any]) -> Any:
     definitions = definitions_of(kind)
 
     def resolved(schema: Schema) -> Schema:
         return definitions[schema["schema_ref"]] if "schema_ref" in schema else schema
 
-    def is_record(schema: Schema) -> bool:
+    def record_class(schema: Schema) -> Any:
         # The validators of a whole record surround its schema, and the outermost one has the reference.
         has_ref = "ref" in schema
         while has_ref and schema["type"].startswith("function") and "schema" in schema:
             schema = schema["schema"]
-        return schema.get("type") in ("model", "dataclass")
+        return schema["cls"] if schema.get("type") in ("model", "dataclass") else None
 
     def without_records(part: Any, is_nested: bool) -> Any:
         if isinstance(part, list | tuple):
@@ -78,8 +75,8 @@ def _validator_alone(kind: Any) -> Any:
             return part
         if not isinstance(part.get("type"), str):  # The fields of a record, or the members of a union.
             return {name: without_records(inner, is_nested) for name, inner in part.items()}
-        if is_nested and is_record(resolved(part)):
-            return {"type": "any"}
+        if is_nested and (cls := record_class(resolved(part))):
+            return {"type": "function-plain", "function": {"type": "no-info", "function": partial(restore, cls)}}
         is_nested |= part["type"] in ("model", "dataclass")
         copy = {key: without_records(inner, is_nested) if key in _INNER else inner for key, inner in part.items()}
         copy.pop("ref", None)

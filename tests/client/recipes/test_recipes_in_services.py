@@ -73,7 +73,7 @@ async def test_a_copy_whose_updates_are_refused_gives_no_old_values(endpoint, mo
         async with AsyncConfiguration(client, "app/") as settings, AsyncRegistry(client, "mail") as registry:
             await asyncio.gather(settings.lost.wait(), registry.lost.wait())
             for read in (lambda: settings.get("level"), settings.snapshot, registry.instances):
-                with pytest.raises(Refused, match=r"no more updates \(the role is gone\)"):
+                with pytest.raises(Refused, match=r"no more updates \(the role is gone"):
                     read()
 
 

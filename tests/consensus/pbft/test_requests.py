@@ -107,6 +107,15 @@ def test_each_new_primary_gets_the_batches_that_are_expected_of_it() -> None:
     assert [each.to for each in lone.sends(Forward)] == [(3,)]
 
 
+def test_a_backup_that_is_cut_off_forgets_the_batches_of_others() -> None:
+    """Their origin may give them up meanwhile."""
+    lone = Lone(own_id=4)
+    lone.receive(2, forward(batch(b"a", origin=2)))
+    lone.wait(1001)
+    lone.receive(3, new_view(2, 3))
+    assert lone.replica.view == 2 and not lone.sends(Forward)
+
+
 def test_no_primary_is_suspected_for_a_batch_that_can_no_longer_be_executed() -> None:
     """The origin has restarted, and a later batch of it was executed first."""
     lone = Lone()

@@ -176,7 +176,7 @@ class RowType(Generic[Row]):
                     if field.needs_other_fields(stored, partial(self._codec.decode, data)):
                         raise Unsearchable(
                             f"a lookup by {name} would miss rows, since its serializer needs other fields of the row: "
-                            "remove the serializer, and store its result in the field"
+                            "store its result in the field instead"
                         )
                     if field.can_find(stored, is_validated):
                         return True

@@ -63,7 +63,7 @@ class _Failed(Exception):
         self.is_final: Final = is_unsaved or isinstance(error, Impossible | SelfConflict | Unencodable)
 
     def text(self, step: str) -> str:
-        return error_text(self.error, f"{step}: " + "its result or its writes can't be saved: " * self.is_unsaved)
+        return error_text(self.error, f"{step}: " + "its result, data or writes can't be saved: " * self.is_unsaved)
 
 
 class Run:

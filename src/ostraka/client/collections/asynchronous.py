@@ -31,7 +31,7 @@ from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction, Result
+from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
@@ -154,7 +154,7 @@ class AsyncCollection(Generic[Row]):
         """The row with this key, or None."""
         for encoded in self._spellings(key):
             if (pair := await (self._transaction or self._client).get(self._indexes.row_prefix + encoded)) is not None:
-                return (await self._reader.row(pair.key, pair.value, pair.mod_revision))[0]
+                return (await self._reader.row(pair.key, pair.value))[0]
         if not self._indexes.is_key_checked:
             # In the program's transaction, these reads would cause conflicts.
             async with self._client.transaction() as t:
@@ -236,12 +236,12 @@ class AsyncCollection(Generic[Row]):
             encoded, stored = found
             stored_key = self._indexes.row_prefix + encoded
             # This reader keeps a varying default that the transaction has already seen.
-            row, _ = await self._reader_in(t).row(stored_key, stored, t._revision_of(stored_key))
+            row, _ = await self._reader_in(t).row(stored_key, stored)
             new_key, data = self._type.updated(row, fields, stored)
             if new_key not in spellings:
                 names = ", ".join(self._type.key_names)
                 raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")
-            row, _ = await self._indexes.decode(t, stored_key, data, UNCOMMITTED)
+            row, _ = await self._indexes.decode(t, stored_key, data)
             await self._indexes.write_row(t, encoded, data)
             return row
 
@@ -257,7 +257,7 @@ class AsyncCollection(Generic[Row]):
                 return None
             encoded, stored = found
             stored_key = self._indexes.row_prefix + encoded
-            row: Row = (await self._indexes.decode(t, stored_key, stored, t._revision_of(stored_key)))[0]
+            row: Row = (await self._indexes.decode(t, stored_key, stored))[0]
             await self._indexes.write_row(t, encoded, None)
             return row
 
@@ -518,13 +518,13 @@ class AsyncCollection(Generic[Row]):
                 yield rows
                 continue
             for key, pair in zip(keys, stored, strict=True):
-                data, revision = (None, 0) if pair is None else (pair.value, pair.mod_revision)
+                data = None if pair is None else pair.value
                 if is_written := key in t._writes:
-                    data, revision = await t._value(key), t._revision_of(key)
+                    data = await t._value(key)
                 elif data is None:
                     raise Refused(f"a row of {self.name} was deleted without its index: rebuild it with drop_index()")
                 if data is not None:
-                    row, completed = await self._reader.row(key, data, revision, t)
+                    row, completed = await self._reader.row(key, data, t)
                     if (completed == data and not is_written) or await self._is_selected(selected, key, completed):
                         yield [row]
 
@@ -560,8 +560,7 @@ class AsyncRowWatch(Generic[Row]):
         pairs = (event.kv if event.kind == EventKind.PUT else None, event.previous)
         try:
             row, previous = [
-                None if pair is None else (await self._reader.row(pair.key, pair.value, pair.mod_revision))[0]
-                for pair in pairs
+                None if pair is None else (await self._reader.row(pair.key, pair.value))[0] for pair in pairs
             ]
         except ValueError:  # The row will never fit, so the next call continues after it.
             self._pending = None

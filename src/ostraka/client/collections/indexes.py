@@ -302,8 +302,8 @@ class Indexes(IndexEntries):
                 writes |= await self.changed_entries(t, index, key, row)
         return writes
 
-    async def decode(self, t: AsyncTransaction, key: bytes, data: bytes, revision: int) -> tuple[Any, bytes]:
-        """See `RowType.decode`. `revision`: that of the row's last change."""
+    async def decode(self, t: AsyncTransaction, key: bytes, data: bytes) -> tuple[Any, bytes]:
+        """See `RowType.decode`."""
         return self._type.decode(key, data, (await self.schema(t)).indexed)
 
     async def complete_row(self, t: AsyncTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
@@ -314,7 +314,7 @@ class Indexes(IndexEntries):
         if (data := await t._value(key)) is None:
             return None
         try:
-            completed = chosen.get(data) or (await self.decode(t, key, data, t._revision_of(key)))[1]
+            completed = chosen.get(data) or (await self.decode(t, key, data))[1]
         except ValueError:
             return None
         if completed != data:

@@ -22,7 +22,7 @@ from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.operations import prefix_end
-from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
+from ostraka.client.transactions import AsyncTransaction
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
 from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
 
@@ -47,7 +47,6 @@ class _Search(NamedTuple):
 class _StoredRow(NamedTuple):
     key: bytes
     value: bytes
-    revision: int
 
 
 class _Completion(NamedTuple):
@@ -87,13 +86,13 @@ class RowReader(Generic[Row]):
         """The program's transaction, or a new one for reads, which needs no exit."""
         return self._own or await self._client.transaction().__aenter__()
 
-    async def row(self, key: bytes, data: bytes, revision: int, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
+    async def row(self, key: bytes, data: bytes, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
         """A stored row, and its complete JSON. `t`: a transaction to read the schema. Raises ValueError."""
         row, is_final = self._type.read(key, data)
         if is_final:
             return row, data
         t = t or await self.transaction()
-        row, completed = await self._indexes.decode(t, key, data, revision)
+        row, completed = await self._indexes.decode(t, key, data)
         if completed == data:
             return row, data
         completion = _Completion(self, key, (await self._indexes.schema(t)).indexed, {data: completed})
@@ -101,7 +100,7 @@ class RowReader(Generic[Row]):
             completed = self._own._afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
         elif (stored := await completion.store()) is not None:
             completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
-        return await self._indexes.decode(t, key, completed, UNCOMMITTED)
+        return await self._indexes.decode(t, key, completed)
 
     async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
         return await self._client.transactional(self._indexes.complete_row)(key, chosen)
@@ -224,9 +223,9 @@ class RowReader(Generic[Row]):
     async def _repairs(self, t: AsyncTransaction, rows: Sequence[_StoredRow]) -> _Repairs:
         """The rows that fit the class, and lack a default that must be stored."""
         repairs = {}
-        for key, data, revision in rows:
+        for key, data in rows:
             with suppress(ValueError):
-                if (completed := (await self._indexes.decode(t, key, data, revision))[1]) != data:
+                if (completed := (await self._indexes.decode(t, key, data))[1]) != data:
                     repairs[key] = {data: completed}
         return repairs
 
@@ -288,9 +287,9 @@ async def _rows_of(t: AsyncTransaction, keys: Sequence[bytes]) -> list[_StoredRo
     for key, pair in zip(keys, await t._get_all(keys), strict=True):
         if key not in t._writes:
             if pair is not None:
-                rows.append(_StoredRow(key, pair.value, pair.mod_revision))
+                rows.append(_StoredRow(key, pair.value))
         elif (value := await t._value(key)) is not None:
-            rows.append(_StoredRow(key, value, UNCOMMITTED))
+            rows.append(_StoredRow(key, value))
     return rows
 
 

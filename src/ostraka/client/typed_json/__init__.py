@@ -13,7 +13,7 @@
 - `corrections`     the types and time zones that a class would not return;
 - `hooks`           the code that a class runs for each record;
 - `unknown_fields`  the stored fields that a class lacks;
-- `failures`        the errors of a validation, without values;
+- `failures`        the errors of a validation, without values.
 """
 
 from ostraka.client.typed_json.codec import Codec

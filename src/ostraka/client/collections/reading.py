@@ -150,7 +150,7 @@ class RowReader(Generic[Row]):
             rows = await _rows_of(t, [self._indexes.row_prefix + pair.value for pair in pairs])
             repairs = await self._repairs(t, rows)
             misplaced = []
-            for key, data, _ in rows:
+            for key, data in rows:
                 encoded = key.removeprefix(self._indexes.row_prefix)
                 with suppress(ValueError):  # A plain put has replaced the row.
                     if key in repairs:

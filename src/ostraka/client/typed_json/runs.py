@@ -60,7 +60,8 @@ def _run_level(codec: Codec, level: int, data: bytes) -> Any:
 
 def _run_with_init(record: Node) -> None:
     """A model's own `__init__` also runs the nested classes. If they change anything, its hooks must run again."""
-    result = _codec_of(type(record.value)).computed(msgspec.json.encode(record.json))
+    kind: Any = type(record.value)
+    result = _codec_of(kind).computed(msgspec.json.encode(record.json))
     is_outdated = False
     for name in record.fields:
         own, computed = get_field(record.value, name, None), get_field(result, name, None)

@@ -213,7 +213,8 @@ def look_and_save(manual):
     manual.do("bucket create cart --type set --replicas 1")
     with root_at("cluster/d1") as client, root_at("cluster/d1", keyspace="orders2") as copy:
         client.bucket("cart").set("key").add("element")
-        for command in ("save backup.db", "status", "save orders.db"):
+        manual.run("snapshots: snapshot save backup.db", also="--keyspace default")
+        for command in ("status", "save orders.db"):
             manual.run(f"snapshots: snapshot {command}")
         manual.tool("snapshots: etcdutl snapshot status")
         manual.tool("snapshots: etcdctl snapshot save backup.db", ("backup.db", "second.db"))

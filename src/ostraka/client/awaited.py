@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
 from typing import Any, TypeVar, cast
 
@@ -31,6 +31,19 @@ def awaited_in(transaction_of: Callable[[Any, dict[str, Any]], Any]) -> Callable
         return cast(Method, as_coroutine_function(call))
 
     return decorate
+
+
+def cancelled_tasks(calls: Iterable[object]) -> set[asyncio.Task[Any]]:
+    """The cancelled tasks that still wait for one of these calls."""
+    wanted = set(calls)
+    tasks = set()
+    for task in asyncio.all_tasks() if wanted else ():
+        awaited: object = task.get_coro() if task.cancelling() and task is not asyncio.current_task() else None
+        while awaited is not None and awaited not in wanted:
+            awaited = getattr(awaited, "cr_await", None)
+        if awaited is not None:
+            tasks.add(task)
+    return tasks
 
 
 def as_coroutine_function(function: Method) -> Method:

@@ -22,7 +22,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Sel
 from ostraka.api import etcd
 from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import outside_writes
-from ostraka.client.awaited import awaited_in
+from ostraka.client.awaited import awaited_in, cancelled_tasks
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.inline import is_inline, to_loop
@@ -278,16 +278,18 @@ class AsyncTransaction(AsyncBasicKV):
             await to_loop()  # After the commit, a move could fail with the claim that nothing was executed.
         if kind is None:
             self._check_open()
-        refusal = self._refusal() if kind is None else None
-        self._expected.clear()
-        self._open = keeps_reservation = False
+        keeps_reservation = False
         try:
+            refusal = await self._final_refusal() if kind is None else None
+            self._open = False
             await self._end(kind if refusal is None else Refused)
         except Conflict:
             self._refuse_own_conflict()
             keeps_reservation = True  # Others wait for it, so its next attempt must not queue behind them.
             raise
         finally:
+            self._open = False
+            self._expected.clear()
             if not keeps_reservation:
                 self._sessions.slots.release(self._attempts)
         if refusal is not None:
@@ -301,6 +303,14 @@ class AsyncTransaction(AsyncBasicKV):
         """Commit only if this call has ended by then. A caller without a loop is blocking, so it waits anyway."""
         if self._open and asyncio._get_running_loop() is not None:
             self._expected.append((call, self._savepoints.current()))
+
+    async def _final_refusal(self) -> str | None:
+        """As `_refusal`, but cancelled calls end first: `Task.cancel` only begins that."""
+        refusal = self._refusal()
+        if refusal is not None and (tasks := cancelled_tasks(call for call, _ in self._expected if call.cr_frame)):
+            await asyncio.wait(tasks, timeout=self._calls.timeout)
+            return self._refusal()
+        return refusal
 
     def _refusal(self) -> str | None:
         """The reason why a commit would have only a part of the program's writes and checks."""

@@ -92,3 +92,25 @@ async def test_a_task_must_have_ended(client, endpoint, keyspace):
             cancelled.cancel()
             await asyncio.gather(t.put("debit"), cancelled, return_exceptions=True)
         assert await other.get("debit") is not None
+
+
+async def test_a_cancelled_task_needs_no_await(client, endpoint, keyspace):
+    async with AsyncClient(endpoint, keyspace=keyspace) as other:
+
+        @other.transactional
+        async def credit(t):
+            await t.put("credit")
+            await asyncio.Event().wait()
+
+        async def prefetch(t):
+            await t.get("limit")
+
+        for call in (lambda t: t.get("limit"), prefetch, credit):
+            for has_begun in (False, True):
+                async with other.transaction() as t:
+                    task = asyncio.create_task(call(t))
+                    if has_begun:
+                        await asyncio.sleep(0)
+                    await t.put("debit")
+                    task.cancel()
+                assert (await other.delete("debit")).deleted == 1 and await other.get("credit") is None

@@ -4,6 +4,7 @@ Steps may change the data, or remove a secret from it, so the record can't be co
 A repetition may come from another process, and after a deploy. So the digest ignores:
 
 - the order of keys and of sets, and whether a record is a class or a dict;
+- the spelling of equal values: the trailing zeros of a `Decimal`, and the zone of an aware time;
 - a field that has its default, since the class may have gained it meanwhile;
 - a single value in a field with a `default_factory`, such as a time or a UUID, since each new object has another.
 
@@ -14,6 +15,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from datetime import UTC, datetime
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from hashlib import sha256
 from typing import Any, Final
 
@@ -38,9 +42,20 @@ def _canonical(value: Any) -> bytes:
     if isinstance(value, list | tuple | deque):
         return b"[%b]" % b",".join(map(_canonical, value))
     try:
-        return typed_json.encode(int(value) if isinstance(value, float) and value.is_integer() else value)
+        return typed_json.encode(_normalized(value))
     except (TypeError, ValueError):  # Only its model can encode it. The default `repr` has an address.
         return _canonical(value.__getstate__() if repr(value) == object.__repr__(value) else ascii(value))
+
+
+def _normalized(value: Any) -> Any:
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    if isinstance(value, Decimal) and value.is_finite():
+        return value.normalize(Context(prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX))  # It never rounds.
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        with suppress(OverflowError):
+            return value.astimezone(UTC)
+    return value
 
 
 def _object(items: Iterable[tuple[bytes, bytes]]) -> bytes:

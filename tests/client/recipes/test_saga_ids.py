@@ -1,7 +1,8 @@
 """An id names one piece of work: a repeated call passes, and a call with other data is refused."""
 
 from dataclasses import dataclass, field, make_dataclass
-from datetime import datetime
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
 from uuid import UUID, uuid4
 
 import msgspec
@@ -113,3 +114,11 @@ def test_the_digest_is_the_same_in_each_process_and_after_a_new_field():
     assert digest_of(old("Ann", 5)) == digest_of(new(5.0, "Ann")) != digest_of(new(5, "Ann", gift=True))
     assert digest_of({0, 8}) == digest_of({8, 0}) and digest_of([0, 8]) != digest_of([8, 0])
     assert digest_of({"customer": "Ann"}) == "54fb5f56bc8104e6391f887c710f65f6", "records have stored it"
+
+
+def test_equal_values_have_one_digest():
+    assert digest_of(Decimal("30")) == digest_of(Decimal("30.00")) != digest_of(Decimal("3"))
+    assert digest_of(Decimal(10**40)) != digest_of(Decimal(10**40 + 1))
+    noon, west = datetime(2026, 3, 1, 12, tzinfo=UTC), timezone(timedelta(hours=-2))
+    assert digest_of(noon) == digest_of(noon.astimezone(west)) != digest_of(noon.replace(tzinfo=west))
+    assert digest_of(datetime.max.replace(tzinfo=west)) != digest_of(datetime.max)

@@ -169,3 +169,16 @@ async def test_new_calls_are_refused_and_stored_ones_are_repeated(tmp_path, monk
                 await caller.place()
             await caller.add("given")
         assert await orders.count() == 3
+
+
+class Tickets:
+    @ostraka.write
+    def sell(this):
+        this.last = this._new_id()
+
+    def _new_id(this):
+        return uuid4()
+
+
+def test_the_receiver_may_have_any_name():
+    assert "uses random numbers" in Definition(Tickets).find_outside_inputs()["sell"]

@@ -130,7 +130,8 @@ class InputSearch:
             reporting = Reporting(source, partial(_is_global_object, _without_locals(scope, code)), method.is_reported)
             reported = set(map(_end_of, reporting.expressions()))
 
-        own = {name: method.receiver for name in code.co_varnames[:1] if name in ("self", "cls")}
+        is_method = code.co_argcount > 0 and _attribute(method.receiver, code.co_name) is method.value
+        own = {name: method.receiver for name in code.co_varnames[:1] if is_method or name in ("self", "cls")}
         for step, owner, value in _named_in(code, _without_locals(scope, code) | own):
             end = (step.positions.end_lineno, step.positions.end_col_offset) if step.positions else (None, None)
             location = f"{code.co_qualname} ({code.co_filename}:{end[0] or code.co_firstlineno})"

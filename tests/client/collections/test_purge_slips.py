@@ -162,3 +162,12 @@ def test_a_full_database_deletes_rows_whose_default_it_cannot_store(client):
     fill(client)
     assert deploy("rank", rank=(int, 9))[0].delete_many(index="rank", end=5) == 0
     assert deploy("rank", rank=(int, 0))[0].delete_many(index="rank", end=5) == 1
+
+
+def test_a_bound_for_another_field_gets_advice(client):
+    visits = client.collection("visits", Visit, key="id", indexes=[("user", "time")])
+    for call in CALLS:
+        with pytest.raises(ValueError, match="compared with id: index= names other fields"):
+            call(visits, {"end": NOON})
+        with pytest.raises(ValueError, match=r"compared with \(user, time\): repeat the prefix"):
+            call(visits, {"index": "user", "prefix": 7, "end": NOON})

@@ -26,7 +26,12 @@ from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
-from ostraka.client.collections.slips import refuse_idle_bounds, refuse_unnamed_fields, refuse_wide_deletion
+from ostraka.client.collections.slips import (
+    refuse_idle_bounds,
+    refuse_unfit_bounds,
+    refuse_unnamed_fields,
+    refuse_wide_deletion,
+)
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
@@ -388,7 +393,11 @@ class AsyncCollection(Generic[Row]):
     def _ranges(self, index: IndexSchema | None, selection: Selection, deletes: bool = False) -> Ranges:
         fields = [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
         base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
-        ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        try:
+            ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
+        except ValueError as error:
+            refuse_unfit_bounds(selection, fields, error)
+            raise
         if deletes:
             refuse_wide_deletion(selection, fields, ranges)
             firsts = [self._type.searched[declared.fields[0].name].name for declared in self._indexes.declared]

@@ -43,6 +43,15 @@ def refuse_idle_bounds(
     )
 
 
+def refuse_unfit_bounds(selection: Mapping[str, Any], fields: Sequence[SearchField], error: ValueError) -> None:
+    """Raise this error of a selection with advice, if it has a bound. That is often meant for another field."""
+    if selection.get("start") is None and selection.get("end") is None:
+        return
+    advice = "repeat the prefix in it, as in end=(7, cutoff)" if "prefix" in selection else "index= names other fields"
+    names = _listed([field.name for field in fields])
+    raise ValueError(f"{error}. A start or end is compared with {names}: {advice}") from None
+
+
 def refuse_unnamed_fields(selection: Mapping[str, Any], fields: Sequence[SearchField], firsts: Sequence[str]) -> None:
     """Raise ValueError unless a deletion names the fields that it compares. `firsts`: the first field of each index."""
     named = as_tuple(selection["index"]) if "index" in selection else ()

@@ -117,7 +117,7 @@ class Classes:
 
     def blames_field(self, field):
         """True if pydantic names a field of the row when this one fails its check."""
-        return self.kind == "model" and (field in self.nested or self.places["Row"].endswith("field"))
+        return self.is_pydantic and (field in self.nested or self.places["Row"].endswith("field"))
 
     def owner(self, row, name):
         return row.part if any(each.name == name for each in self.nested) else row

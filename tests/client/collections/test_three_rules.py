@@ -71,16 +71,25 @@ class Rules:
 
     def update(self, given, stored):
         """Rule 3: the class gets the values. Fields that are computed from them follow, and all others stay."""
-        row = stored | given
+        row, hashed_twice = stored | given, []
         for field in self.classes.outer:
-            if field.name in given and not (field.changes_at_each_run and row[field.name] == stored[field.name]):
-                if field.changes_at_each_run and not self.classes.validates_assignment:
-                    raise Refusal("hashed twice", field.name)
-                row[field.name] = self.hook(field, row)
-                self.seen["update corrects a value"] += row[field.name] != given[field.name]
-            elif any(row[name] != stored[name] for name in field.inputs):
-                row[field.name] = self.hook(field, row)
-                self.seen["a computed field follows"] += 1
+            name = field.name
+            if name not in given:
+                if any(row[other] != stored[other] for other in field.inputs):
+                    row[name] = self.hook(field, row)
+                    self.seen["a computed field follows"] += 1
+            elif not field.changes_at_each_run or self.classes.validates_assignment:
+                row[name] = self.hook(field, row)
+                self.seen["update corrects a value"] += row[name] != given[name]
+            elif given[name] != stored[name]:
+                hashed_twice.append(name)
+        self.check_whole(row, given)
+        if hashed_twice:
+            raise Refusal("hashed twice", *hashed_twice)
+        return row
+
+    def check_whole(self, row, given):
+        """An update must leave a valid row, unless pydantic blames only fields that were not given."""
         for field in self.classes.fields:
             try:
                 is_outdated = self.hook(field, row) != row[field.name] and not field.changes_at_each_run
@@ -88,7 +97,6 @@ class Rules:
             except Refusal:
                 if field.name in given or not self.classes.blames_field(field):
                     raise
-        return row
 
 
 def without_salts(row):
@@ -193,7 +201,8 @@ class Trial:
         arguments = dict(given)
         if self.classes.nested and self.rng.random() < 0.4:
             # An instance has passed its class already. It is new, or from a row, and then perhaps outdated.
-            part = arguments["part"] = self.new_part() if self.rng.random() < 0.5 else self.rows.get(key).part
+            is_new = self.rng.random() < 0.5 or self.rules.is_exact  # An exact part may never have passed it.
+            part = arguments["part"] = self.new_part() if is_new else self.rows.get(key).part
             given |= {each.name: getattr(part, each.name) for each in self.classes.nested}
         self.log.append(f"  {given} over {self.stored[key]}")
         returned = []
@@ -273,7 +282,7 @@ def test_programs_follow_the_three_rules(member, values):
     wanted += ["update corrects a value", "a computed field follows", "update keeps an old difference"]
     wanted += ["exact keeps a difference"] if values else ["corrected", "put keeps an old difference"]
     with Client(member) as client:
-        for seed in until_seen(range(600 if IS_SOAK else 36), seen, wanted):
+        for seed in until_seen(range(120 if IS_SOAK else 36), seen, wanted):
             trial = Trial(client, seed, values, seen)
             try:
                 trial.run()

@@ -33,6 +33,7 @@ class Rules:
 
     def __init__(self, classes, is_exact, seen):
         self.classes = classes
+        self.outer_names = {field.name for field in classes.outer}
         self.is_exact = is_exact
         self.seen = seen
 
@@ -72,10 +73,12 @@ class Rules:
     def update(self, given, stored):
         """Rule 3: the class gets the values. Fields that are computed from them follow, and all others stay."""
         row, hashed_twice = stored | given, []
+        # An exact row may have the count -3, which its class reads as 3. Then 3 is no new input.
+        before = stored | ({"count": abs(stored["count"])} if "count" in given and "count" in self.outer_names else {})
         for field in self.classes.outer:
             name = field.name
             if name not in given:
-                if any(row[other] != stored[other] for other in field.inputs):
+                if any(row[other] != before[other] for other in field.inputs):
                     row[name] = self.hook(field, row)
                     self.seen["a computed field follows"] += 1
             elif not field.changes_at_each_run or self.classes.validates_assignment:

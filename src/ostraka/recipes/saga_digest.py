@@ -5,8 +5,9 @@ A repetition may come from another process, and after a deploy. So the digest ig
 
 - the order of keys and of sets, and whether a record is a class or a dict;
 - the spelling of equal values: the trailing zeros of a `Decimal`, and the zone of an aware time;
-- a field that has its default, since the class may have gained it meanwhile;
-- a single value in a field with a `default_factory`, such as a time or a UUID, since each new object has another.
+- a field that has its default, or an empty collection from a factory, since the class may have gained it meanwhile.
+
+Other values of a `default_factory` count. One may be a time that a retry has created again, but also another customer.
 
 Evidence: tests/client/recipes/test_saga_ids.py.
 """
@@ -65,8 +66,8 @@ def _object(items: Iterable[tuple[bytes, bytes]]) -> bytes:
 def _given_fields(record: Any) -> Iterator[tuple[str, bytes]]:
     for name, field in (fields_of(type(record)) or {}).items():
         text = _canonical(getattr(record, name, None))
-        is_filled_container = text.startswith((b"[", b"{")) and text not in (b"[]", b"{}")
-        if is_filled_container if field.has_factory else text != _canonical(field.default):
+        defaults = (b"[]", b"{}") if field.has_factory else (_canonical(field.default),)
+        if text not in defaults:
             yield field.stored_name, text
     for name, value in (getattr(record, "__pydantic_extra__", None) or {}).items():
         yield name, _canonical(value)

@@ -374,8 +374,12 @@ def test_a_model_becomes_a_dict_if_the_type_of_the_data_has_no_place_for_it(memb
 @pytest.mark.real("signals")
 def test_a_model_whose_json_changes_its_fields_does_not_undo_a_run(member):
     def pay(step) -> Receipt:
-        return Receipt(details={"signal": signal.SIGINT, "state": Enum("State", "PAID").PAID}, at=datetime.now(UTC))
+        details = {"signal": signal.SIGINT, "state": Enum("State", "PAID").PAID}
+        return Receipt(details=details, at=datetime(2026, 3, 1, microsecond=step.data, tzinfo=UTC))
 
+    saga = saga_of(pay, lambda step: step.results["pay"].details)
     with Client(member) as client:
-        results = saga_of(pay, lambda step: step.results["pay"].details).run(client, "1")
+        results = saga.run(client, "1", 0)
+        with pytest.raises(ConfigurationError, match=r"waits after pay.*`\$.at` would return with other contents"):
+            saga.run(client, "2", 5)  # The serializer would lose the microseconds.
     assert results["<lambda>"] == {"signal": 2, "state": 1}

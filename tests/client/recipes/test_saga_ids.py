@@ -21,20 +21,16 @@ from tests.client.workers import member as member
 class Order:
     customer: str
     items: list[str] = field(default_factory=list)
-    at: datetime = field(default_factory=datetime.now)
-    id: UUID = field(default_factory=uuid4)
 
 
 class OrderStruct(msgspec.Struct):
     customer: str
     items: list[str] = []
-    id: UUID = msgspec.field(default_factory=uuid4)
 
 
 class OrderModel(pydantic.BaseModel):
     customer: str
     items: list[str] = []
-    id: UUID = pydantic.Field(default_factory=uuid4)
 
 
 def shop(kind=None):
@@ -114,6 +110,11 @@ def test_the_digest_is_the_same_in_each_process_and_after_a_new_field():
     assert digest_of(old("Ann", 5)) == digest_of(new(5.0, "Ann")) != digest_of(new(5, "Ann", gift=True))
     assert digest_of({0, 8}) == digest_of({8, 0}) and digest_of([0, 8]) != digest_of([8, 0])
     assert digest_of({"customer": "Ann"}) == "54fb5f56bc8104e6391f887c710f65f6", "records have stored it"
+
+
+def test_a_field_with_a_factory_may_name_another_customer():
+    order = make_dataclass("Order", [("customer", UUID, field(default_factory=uuid4))])
+    assert digest_of(order(UUID(int=1))) == digest_of(order(UUID(int=1))) != digest_of(order())
 
 
 def test_equal_values_have_one_digest():

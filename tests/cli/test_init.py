@@ -77,7 +77,7 @@ def test_a_renewal_names_the_nodes_that_it_lacks_and_needs_only_their_certificat
     assert "no node's certificate was renewed" in capsys.readouterr().err
     for missing, node in zip((2, 1, 0), ("n1", "n2", "n3"), strict=True):
         shutil.copytree(f"cluster/{node}", f"kept/{node}", ignore=shutil.ignore_patterns("*.key", "*.yaml"))
-        assert main(["init", "--renew", "--dir", "kept", "--days", "900"]) == 0
+        assert main(["init", "--renew", "--dir", "kept", "--days", "900"]) == min(missing, 1)
         assert capsys.readouterr().err.count("was not renewed") == missing
     old, new = (read_certificate(Path(each, "n3/peer.crt")) for each in ("cluster", "kept"))
     assert new.public_key() == old.public_key() and new.not_valid_after_utc > old.not_valid_after_utc
@@ -86,7 +86,7 @@ def test_a_renewal_names_the_nodes_that_it_lacks_and_needs_only_their_certificat
 @pytest.mark.parametrize("name", ["peer.crt", "server.crt", "peer-ca.crt"])
 def test_a_renewal_names_the_certificate_that_a_node_lacks(name, capsys):
     Path("cluster/n2", name).unlink()
-    assert main(["init", "--renew"]) == 0
+    assert main(["init", "--renew"]) == 1
     assert f"cluster/n2/{name} is missing, so it was not renewed" in capsys.readouterr().err
 
 
@@ -165,11 +165,21 @@ def test_a_move_reaches_the_folders_of_other_nodes_and_of_users(capsys):
     for name, text in files.items():
         Path("cluster", name).parent.mkdir()
         Path("cluster", name).write_text(text.format("https://db1.example:2479"))
-    assert main(["init", "--move", "n3", "--to", "db4"]) == 0
+    assert main(["init", "--move", "n3", "--to", "db4"]) == 1
     assert len({configure([f"--config-file={path}"], {})[0].cluster_id for path in contents("n?/ostraka.yaml")}) == 1
     assert all(Path("cluster", name).read_text() == text.format("https://db4:2479") for name, text in files.items())
     printed = capsys.readouterr()
     assert "n2/ostraka.yaml cluster/shop/client.yaml" in printed.out and "broken/client.yaml yourself" in printed.err
+
+
+@pytest.mark.parametrize("job", ["--renew", "--move n3 --to db4"])
+@pytest.mark.parametrize("has_left", [False, True])
+def test_a_job_is_incomplete_without_the_folder_of_a_member_unless_it_has_left(job, has_left, capsys):
+    shutil.rmtree("cluster/n2")
+    if has_left:
+        Path(ADMIN).write_text("endpoints: https://db1.example:2379,https://db1.example:2479")
+    assert main(["init", *job.split()]) == (0 if has_left else 1)
+    assert capsys.readouterr().err.count("the member") == (0 if has_left else 1)
 
 
 @pytest.mark.medium

@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path, PureWindowsPath
@@ -56,39 +56,43 @@ PORT_STEP: Final = 100  # The distance between the ports of members on one host.
 def run(arguments: Sequence[str]) -> int:
     """Run `ostraka init`. Returns the exit code."""
     options = _parse(arguments)
+    undone: list[str] = []
     try:
         if options.hosts:
             _create(options)
         elif options.kubernetes:
             kubernetes.create(options.dir, _new_issuer(options, options.backup_dir or ""), options.kubernetes)
         elif kubernetes.is_used(options.dir):
-            _change_pods(options)
+            undone = _change_pods(options)
         else:
-            _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
+            undone = _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
         print(f"ostraka init: {error}; correct that, and repeat the command", file=sys.stderr)
         return NOT_DONE
-    return DONE
+    for part in undone:
+        print(f"ostraka init: {part}", file=sys.stderr)
+    return NOT_DONE if undone else DONE
 
 
-def _change_pods(options: argparse.Namespace) -> None:
+def _change_pods(options: argparse.Namespace) -> list[str]:
     if options.add_member or options.add_data_node or options.move:
         raise ConfigurationError("this cluster runs on Kubernetes: set the chart's replicaCount or dataNodes instead")
     release = kubernetes.release_of(options.dir)
     try:
-        _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
+        return _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
     finally:  # A revocation is recorded even if the cluster does not answer.
         kubernetes.update_values(options.dir, release)
 
 
-def _change(options: argparse.Namespace, issuer: Issuer) -> None:
+def _change(options: argparse.Namespace, issuer: Issuer) -> list[str]:
+    """Returns the parts of the job that are not done, each with its next step."""
     if options.renew:
-        _renew(options, issuer)
-    elif options.move:
-        moving.move(issuer, options.dir, options.move, options.to)
-    elif options.rotate_key:
+        return _renew(options, issuer)
+    if options.move:
+        return moving.move(issuer, options.dir, options.move, options.to)
+    if options.rotate_key:
         users.rotate(issuer, options.dir, options.rotate_key)
     elif options.finish_rotation:
         users.finish_rotation(issuer, options.dir, options.finish_rotation)
@@ -102,6 +106,7 @@ def _change(options: argparse.Namespace, issuer: Issuer) -> None:
         with connect(options.dir) as client:
             add = _add_member if options.add_member else _add_data_node
             add(options, users.with_revocations(issuer, options.dir, client), client)
+    return []
 
 
 def _check_settings(path: Path) -> None:
@@ -288,41 +293,43 @@ def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) 
     print(f"Its first start must be within {JOIN_DAYS} days.")
 
 
-def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
+def _renew(options: argparse.Namespace, issuer: Issuer) -> list[str]:
     renewed = issuer.renewed(options.dir)
     for path, content in renewed.items():
         write_file(path, content)
     print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
-    _warn_of_incomplete_folders(renewed)
-    _check_nodes(options.dir, [path for path in renewed if path.stem == "server"])
+    members = _missing_members(options.dir, [path for path in renewed if path.stem == "server"])
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
     if any(path.stem == "join" for path in renewed):
         print(f"With its join.crt and join.key, a data node without data can join within {JOIN_DAYS} days.")
+    return [*_missing_certificates(renewed), *members]
 
 
-def _warn_of_incomplete_folders(renewed: Collection[Path]) -> None:
+def _missing_certificates(renewed: Collection[Path]) -> Iterator[str]:
     """Name each certificate that a node's folder lacks."""
     for folder in sorted({path.parent for path in renewed if path.stem in ("server", "peer")}):
         for path in [folder / f"{stem}.crt" for stem in ("ca", "server", "peer-ca", "peer")]:
             if path not in renewed:
                 advice = "copy it from the node's machine, and repeat the command"
-                print(f"warning: {path} is missing, so it was not renewed: {advice}", file=sys.stderr)
+                yield f"{path} is missing, so it was not renewed: {advice}"
 
 
-def _check_nodes(directory: Path, renewed: Sequence[Path]) -> None:
-    """Report the members whose certificates were not renewed. Raises NotExecuted if no node's was."""
+def _missing_members(directory: Path, renewed: Sequence[Path]) -> list[str]:
+    """Name the members whose certificates were not renewed. Raises NotExecuted if no node's was."""
     advice = f"copy the *.crt files of each node from its machine to {directory / 'NODE'}, and repeat the command"
     if not renewed:
         raise NotExecuted(f"no node's certificate was renewed, since {directory} has none: {advice}")
     if kubernetes.is_used(directory):  # All pods share their certificates.
-        return
+        return []
     unused = [hosts_of(read_certificate(path)) for path in renewed]
+    admin, missing = directory / ADMIN / CLIENT_FILE, []
     with suppress(ConfigurationError, OSError):  # The renewal itself does not need this file.
-        for url in SettingsFile(directory / ADMIN / CLIENT_FILE).items("endpoints"):
+        for url in SettingsFile(admin).items("endpoints"):
             if fitting := [hosts for hosts in unused if endpoint(url)[0] in hosts]:
                 unused.remove(fitting[0])
             else:
-                print(f"warning: the member at {url} was not renewed: unless it has left, {advice}", file=sys.stderr)
+                missing.append(f"the member at {url} was not renewed: {advice}; if it has left, take it out of {admin}")
+    return missing
 
 
 def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:

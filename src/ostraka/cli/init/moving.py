@@ -21,12 +21,20 @@ _OTHER_URLS: Final = "listen-client-http-urls", "listen-metrics-urls", "listen-k
 Replacements = dict[str, str]
 
 
-def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
-    """Rewrite the files, and print the next steps. Raises ConfigurationError, OSError."""
+def move(issuer: Issuer, directory: Path, name: str, given: Address) -> list[str]:
+    """Rewrite the files, and print the next steps. Returns the edits that are left for the user.
+
+    Raises ConfigurationError, OSError.
+    """
     folder = directory / name
     if not (folder / NODE_FILE).is_file():
         raise ConfigurationError(f"{folder} has no {NODE_FILE}: give a node's name, as n2")
-    node, others = SettingsFile(folder / NODE_FILE), _other_files(folder)
+    node = SettingsFile(folder / NODE_FILE)
+    others, undone = _other_files(folder)
+    undone += [
+        f"{directory} has no settings of the member {absent}: change the address of {name} in its {NODE_FILE} yourself"
+        for absent in _absent_members(node, others)
+    ]
     old_peer = _main_address(node, PEER_URLS)
     old = _main_address(node, CLIENT_URLS, old_peer.host)
     new = Address(given.host, given.port or old.port)
@@ -53,19 +61,29 @@ def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
     if copies := [shell_word(str(path)) for path in referring if path.parent.name != ADMIN]:
         print("These files name the new address, too. Copy them to their machines; nodes need no restart:")
         print(f"  {' '.join(copies)}")
+    return undone
 
 
-def _other_files(folder: Path) -> list[SettingsFile]:
-    """The settings of the administrator, and of the nodes and users beside this node's folder."""
+def _other_files(folder: Path) -> tuple[list[SettingsFile], list[str]]:
+    """The settings of the administrator, then those in the other folders; and advice for each unreadable file."""
     directory = folder.parent
     files = [SettingsFile(directory / ADMIN / CLIENT_FILE)]
+    unreadable = []
     for path in sorted([*directory.glob(f"[!.]*/{NODE_FILE}"), *directory.glob(f"[!.]*/{CLIENT_FILE}")]):
         if path.parent.name not in (ADMIN, folder.name):
             try:
                 files.append(SettingsFile(path))
             except (ConfigurationError, OSError) as error:  # It may belong to another user.
-                print(f"warning: change the address of {folder.name} in {path} yourself: {error}", file=sys.stderr)
-    return files
+                unreadable.append(f"change the address of {folder.name} in {path} yourself: {error}")
+    return files, unreadable
+
+
+def _absent_members(node: SettingsFile, others: Sequence[SettingsFile]) -> list[str]:
+    """The node's initial members without settings here. One that has left is not in the administrator's file."""
+    present = {address for file in (node, *others) for address in _addresses(file.items(PEER_URLS)).values()}
+    listed = {Address(host, port + 1) for host, port in _addresses(others[0].items("endpoints")).values()}
+    entries = [entry.partition("=") for entry in node.items("initial-cluster")]
+    return [name.strip() for name, _, url in entries if _address(url.strip()) in listed - present]
 
 
 def _warn_if_taken(new: Address, others: Sequence[SettingsFile]) -> None:

@@ -44,6 +44,8 @@ def test_a_whole_backup_keeps_the_fences(virtual_time, tmp_path, capsys):
                 for fence in (5, FINISHED_FENCE) if name != "mirror" else ():
                     wait_for(client, Target(calls_of(client)).set_fence(fence, True))
         run(old, f"backup save {tmp_path / 'saved'}")
+    assert main(["recover", str(old.nodes[0].data), f"--data-dir={tmp_path / 'recovered'}", "--without-keyspaces"]) == 0
+    assert "the default keyspace refuses writes" in capsys.readouterr().err
     with Cluster(tmp_path / "new", 1) as new:
         new.start()
         run(new, f"backup restore {tmp_path / 'saved'}")

@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 import ostraka
+from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.cli.__main__ import main
 from ostraka.client import Put
 from ostraka.database.commands import COMMAND_VERSION, ReadStatus
@@ -52,6 +53,23 @@ def test_the_commands_for_chores(virtual_time, run, program):
         assert run("get key") == "key\nvalue\n"
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        *("import missing", "import wrong", "bucket restore cart wrong", "keyspace restore orders missing"),
+        *("backup restore missing", "backup restore saved"),
+    ],
+)
+def test_a_refused_input_leaves_no_empty_database(virtual_time, run, command):
+    Path("wrong").write_text("no JSON")
+    if "saved" in command:
+        run("put key value --endpoints ./old")
+        run("backup save saved --endpoints ./old")
+        next(Path("saved").glob("*.db")).write_text("damaged")
+    run(command, 1)
+    assert "there is no database" in run("get key", 1)
+
+
 def table_bytes():
     return sum(path.stat().st_size for path in Path("db").glob("table*/**/*") if path.is_file())
 
@@ -79,6 +97,22 @@ def test_compaction_and_defrag_free_the_space(virtual_time, run, monkeypatch, ke
     run("defrag")
     assert table_bytes() < before / 4
     assert run(f"get kept --keyspace={keyspace}") == "kept\nvalue\n"
+
+
+@pytest.mark.parametrize("keyspace", ["", "orders"])
+def test_defrag_at_a_running_member_waits_for_the_compaction(virtual_time, run, keyspace):
+    with BlockingDirectoryNode(directory=Path("db")) as node:
+        address = f"--endpoints={node.endpoints[0]}"
+        if keyspace:
+            run(f"keyspace create {keyspace} --sharded --groups 1 {address}")
+        rng = Random(1)
+        with ostraka.connect("./db", keyspace=keyspace) as db:
+            for _ in range(60):
+                db.put("key", last := rng.randbytes(100_000))
+            run(f"compaction --all --keyspace={keyspace} {address}")
+            run(f"defrag {address}")
+            assert table_bytes() < 1_500_000
+            assert db.get("key").value == last
 
 
 def test_a_restore_tells_what_to_do_after_the_empty_service_has_written(virtual_time, run):
@@ -166,3 +200,21 @@ def test_a_command_neither_upgrades_a_directory_nor_shortens_its_history(run):
         server = command._wrapped._server
         assert server.group.query(ReadStatus()).cluster_version < COMMAND_VERSION
         assert not server.config.retention.max_age
+
+
+def test_recover_needs_partial_for_incomplete_transactions(virtual_time, run, monkeypatch):
+    run("keyspace create orders --sharded --groups 1")
+    run("put key value --keyspace orders")
+    run("recover db --save-keyspaces whole")
+    resolve = SurvivingKeyspace._resolve
+
+    def lose_an_outcome(keyspace, group):
+        resolve(keyspace, group)
+        keyspace.has_gaps = True
+
+    monkeypatch.setattr(SurvivingKeyspace, "_resolve", lose_an_outcome)
+    assert "add --partial" in run("recover db --save-keyspaces refused --data-dir new", 1)
+    assert not Path("new").exists()
+    assert "TRANSACTIONS ARE INCOMPLETE" in run("recover db --save-keyspaces saved --data-dir new --partial")
+    run("keyspace restore orders saved/orders.db --endpoints ./new")
+    assert run("get key --keyspace orders --endpoints ./new") == "key\nvalue\n"

@@ -25,8 +25,10 @@ def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):
             until(is_shown, f"{command} shows {texts}", cluster)
 
         def events(*nodes):
-            main(["events", "--endpoints", ",".join(node.endpoint for node in nodes)])
-            return "".join(capsys.readouterr())
+            code = main(["events", "--endpoints", ",".join(node.endpoint for node in nodes)])
+            shown = capsys.readouterr()
+            assert code == ("newest events are missing" in shown.err), shown
+            return "".join(shown)
 
         expect("events", "n2 has started", "n3 has started", "leads the cluster in term")
         second.kill()

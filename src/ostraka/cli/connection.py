@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Sequence
 from typing import Any, Final
 
+from ostraka.cli.directories import open_directory
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
 from ostraka.client.access import calls_of
@@ -119,13 +120,16 @@ def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace)
 def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Client:
     """A client with the options of the command line. `endpoints`: default: those of the command line.
 
-    Raises ConfigurationError.
+    Raises ConfigurationError, or another OstrakaError if a directory can't be opened.
     """
+    directory = getattr(options, "directory", None)
+    if directory is not None and not options.endpoints:  # See `LOADING_COMMANDS`.
+        options.endpoints = open_directory(directory, options.command_name)
     arguments = client_arguments(options)
     if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
         del arguments["cluster_keys"]
     client = Client(endpoints or options.endpoints, **arguments)
-    if getattr(options, "directory", None) is not None and calls_of(client).endpoints.names == options.endpoints:
+    if directory is not None and calls_of(client).endpoints.names == options.endpoints:
         client._wrapped._expect_restarts()
     return client
 

@@ -10,9 +10,12 @@ from typing import Final
 
 from ostraka.errors import NotExecuted
 
+LOADING_COMMANDS: Final = ("import", "backup restore", "keyspace restore", "bucket restore")
+"""These check their input first, and open the directory with their client. An empty database would hide a failure."""
+
 CREATING_COMMANDS: Final = (
-    *("put", "txn", "import", "lease grant", "bench", "backup restore", "user add", "role add"),
-    *("keyspace create", "keyspace restore", "bucket create", "bucket restore"),
+    *("put", "txn", "lease grant", "bench", "user add", "role add", "keyspace create", "bucket create"),
+    *LOADING_COMMANDS,
 )
 """The commands that create a missing database. For the others, it is most likely a mistyped path."""
 

@@ -22,7 +22,7 @@ from ostraka.cli.connection import (
     complete_tls,
     open_client,
 )
-from ostraka.cli.directories import open_directory
+from ostraka.cli.directories import LOADING_COMMANDS, open_directory
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import FORMATS, Cell, Exact, as_dict, key_cell, print_as
 from ostraka.cli.serve.settings import duration_argument, quotes_error, seconds_argument
@@ -153,9 +153,10 @@ class Parser(argparse.ArgumentParser):
                 options.level = Level(options.consistency, options.max_staleness / SECOND)
             except ValueError:
                 self.error("--max-staleness is necessary for --consistency bounded, and can't be used with others")
-        if options.directory is not None:
+        options.command_name = self.prog.removeprefix("ostraka ")
+        if options.directory is not None and options.command_name not in LOADING_COMMANDS:
             try:
-                options.endpoints = open_directory(options.directory, self.prog.removeprefix("ostraka "))
+                options.endpoints = open_directory(options.directory, options.command_name)
             except OstrakaError as error:
                 self.exit(print_error(error))
         return options

@@ -98,7 +98,7 @@ def await_events(cluster, texts, *flags):
     """Wait until the timeline has these texts. Returns all of its texts."""
 
     def timeline_with_texts():
-        printed = cluster.run("events", "--limit=0", "-o", "json", *flags)
+        printed = cluster.run("events", "--limit=0", "-o", "json", *flags, code=None)
         found = [each["text"] for each in json.JSONDecoder().raw_decode(printed[printed.index("[") :])[0]]
         return found if set(texts) <= set(found) else None
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -22,6 +24,7 @@ from ostraka.cli.request import DONE, NOT_DONE, Subcommand, command_parser, prin
 from ostraka.cli.times import past_time
 from ostraka.database.mirror.steps import NOT_NEW
 from ostraka.errors import NotExecuted, OstrakaError, Refused
+from ostraka.storage import identity
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
 _SAVED: Final = f"{_LOCATION}; for scheduled backups the --backup-dir, which means its newest one, or a manifest in it"
@@ -143,9 +146,9 @@ def restore(arguments: Sequence[str]) -> int:
     bootstrap = partial(
         allow_bootstrap, consent=Consent(options.without), reporter=TERMINAL, start_timeout=options.timeout
     )
-    with open_client(options) as client:
+    with _choice(options) as choose, open_client(options) as client:
         try:
-            backup = choose_and_restore(client, partial(_chosen, options), bootstrap, options.incomplete, TERMINAL)
+            backup = choose_and_restore(client, choose, bootstrap, options.incomplete, TERMINAL)
         except Refused as error:
             if options.directory is None or NOT_NEW.message not in str(error):
                 raise
@@ -188,6 +191,18 @@ def _chosen(options: argparse.Namespace, source: int = 0) -> Backup:
         backup._warn(TERMINAL)
         empty_cluster.confirm_older_backup(options)
     return backup
+
+
+@contextmanager
+def _choice(options: argparse.Namespace) -> Iterator[Callable[[int], Backup]]:
+    """The choice of a restore. For a directory without a database, the backup is verified before one is created."""
+    if options.directory is None or os.path.exists(options.directory / identity.FILE):
+        yield partial(_chosen, options)
+        return
+    backup = _chosen(options)
+    with backup._open(keeps=True):
+        backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
+        yield lambda source: _chosen(options, source) if source else backup
 
 
 def _state(backup: Backup, catalog: Catalog) -> str:

@@ -35,6 +35,7 @@ from ostraka.server.process.membership.bootstrap import is_new
 from ostraka.server.process.server import Server
 from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, is_locked, other_files
 from ostraka.server.rpc.member import ENDS_EXPIRED_LEASES
+from ostraka.server.tasks.disk_space import compaction_state
 from ostraka.server.tasks.downtime import is_alone
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
@@ -210,11 +211,7 @@ class DirectoryNode(Node):
 def _is_removing(server: Server) -> bool:
     member = server.member
     driver = member.buckets.driver
-    return (
-        server.group.query(ReadStatus()).is_sweeping
-        or any(keyspace.compaction()[1] for keyspace in member.keyspaces.open())
-        or (driver is not None and bool(unfinished_deletions(driver.replica)))
-    )
+    return compaction_state(member)[1] or (driver is not None and bool(unfinished_deletions(driver.replica)))
 
 
 async def _mark_times(server: Server, timeout: float) -> None:

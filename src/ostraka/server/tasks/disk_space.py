@@ -134,11 +134,11 @@ class DiskSpaceMonitor:
 
     def is_sweeping(self) -> bool:
         """True while any keyspace still has compacted rows."""
-        return self._compaction(self._member.group.query(ReadStatus()))[1]
+        return compaction_state(self._member)[1]
 
     def compactions(self) -> int:
         """A number that changes whenever a history is compacted."""
-        return self._compaction(self._member.group.query(ReadStatus()))[0]
+        return compaction_state(self._member)[0]
 
     def is_returning_space(self) -> bool:
         """True while compacted history is being removed in a hurry, from the table or from its files."""
@@ -256,7 +256,7 @@ class DiskSpaceMonitor:
         if is_urgent and overview.is_sweeping:
             spawn(member.host, self._sweep(), key="sweep for space")
         if self._must_return_space or self._is_mostly_dead():
-            compacted, is_sweeping = self._compaction(overview)
+            compacted, is_sweeping = compaction_state(self._member)
             if compacted != self._compacted and not is_sweeping:
                 spawn(member.host, self._return_space(compacted))
         for checked in self.on_checked:
@@ -310,15 +310,6 @@ class DiskSpaceMonitor:
         while self._member.group.query(ReadStatus()).is_sweeping:
             yield proposal(self._member.group, Sweep())
         self._task.wake()
-
-    def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
-        """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
-        keyspaces = self._member.keyspaces
-        others = [keyspace.compaction() for keyspace in keyspaces.open()]
-        return (
-            max(overview.compact_revision, 0) + sum(revision for revision, _ in others),
-            overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),
-        )
 
     def _return_space(self, compacted: int) -> Waits[None]:
         """Compact the table's files after the history was compacted. RocksDB alone would do it much later.
@@ -464,3 +455,13 @@ def wait_for_space(directory: Path, sleep: Callable[[float], None] = time.sleep)
             )
             logged = True
         sleep(1.0)
+
+
+def compaction_state(member: Member) -> tuple[int, bool]:
+    """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
+    overview = member.group.query(ReadStatus())
+    others = [keyspace.compaction() for keyspace in member.keyspaces.open()]
+    return (
+        max(overview.compact_revision, 0) + sum(revision for revision, _ in others),
+        overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),
+    )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -71,8 +71,9 @@ def restore(arguments: Sequence[str]) -> int:
     )
     options = parser.parse_args(arguments)
     try:
-        with _regular_file(options.file) as path, open_client(options) as client:
+        with _regular_file(options.file) as path, ExitStack() as stack:
             saved, count = bucket_file.check(path)
+            client = stack.enter_context(open_client(options))
             bucket = _found_or_created(client, options.bucket, saved)
             if bucket.type != saved.type:
                 raise Refused(

@@ -12,7 +12,7 @@ from ostraka.api import etcd
 from ostraka.api.monitoring import EVENTS, ClusterEvent
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, command_parser, print_error
+from ostraka.cli.request import DONE, NOT_DONE, command_parser, print_error
 from ostraka.client.diagnosis import list_nodes
 from ostraka.errors import OstrakaError
 from ostraka.text import printable
@@ -43,7 +43,7 @@ def events(arguments: Sequence[str]) -> int:
     print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(recent))
     if silent:
         print(printable(f"the member gets no reports from {silent}: their newest events are missing"), file=sys.stderr)
-    return DONE
+    return NOT_DONE if silent else DONE
 
 
 def _local(time: float) -> str:

@@ -188,6 +188,7 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument("file", type=path_argument, help="made by ostraka snapshot save, or etcdctl snapshot save")
     options = parser.parse_args(arguments)
     try:
+        options.file.stat()  # A mistyped name must not create a database.
         with open_client(options) as client:
             count = admin.restore_keyspace(client, options.keyspace, options.file, reporter=TERMINAL)
     except OSError as error:

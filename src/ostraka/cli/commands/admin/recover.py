@@ -28,6 +28,7 @@ from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
 from ostraka.database.commands import Keyspace, NodeState
+from ostraka.database.mirror.steps import STILL_FENCED, stored_fences
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.model.ids import GroupId
@@ -107,6 +108,8 @@ def recover(arguments: Sequence[str]) -> int:
         print(f"ostraka recover: {error}; no cluster was created", file=sys.stderr)
         return NOT_DONE
     print(f"\n{config.data_dir}: created; {new_revision(recovered.revision, bump)}")
+    if stored_fences(recovered.table):
+        print(f"warning: the default keyspace {STILL_FENCED}", file=sys.stderr)
     _print_next_steps(config, recovered)
     return DONE
 

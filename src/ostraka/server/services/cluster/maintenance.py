@@ -41,12 +41,13 @@ from ostraka.server.rpc.catching_up import catch_up_briefly
 from ostraka.server.rpc.member import AWAITS_RESTORE, Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
+from ostraka.server.tasks.disk_space import compaction_state
 from ostraka.server.tasks.member_lifecycle import HOLDS_VERSION
 from ostraka.translation.refusals import STALL_REASON, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
 
-_READER_CHECK_INTERVAL: Final = SECOND // 10
+_CHECK_INTERVAL: Final = SECOND // 10
 _SERVICE: Final = "/etcdserverpb.Maintenance"
 _NOT_LEADER: Final = (Status.FAILED_PRECONDITION, "etcdserver: not leader")
 _BAD_TRANSFEREE: Final = (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
@@ -223,6 +224,7 @@ class Maintenance:
         Unlike in etcd, the member serves meanwhile. Any of a server's processes may get the call at their shared port.
         So each passes it on to one that has not had it.
         """
+        yield from self._await_sweeps(rpc)
         for group in list(self.member.host.groups.values()):
             yield Wait(group.refresh_copies, has_timeout=False)
         try:
@@ -235,13 +237,28 @@ class Maintenance:
         while self.member.host.store.held_space().delays_compaction and not rpc.call.over:
             if (reader := self.member.store_readers.foreign) is not None:
                 return Status.FAILED_PRECONDITION, f"ostraka: the node can't free space: {reader.what}: {reader.advice}"
-            yield Pause(_READER_CHECK_INTERVAL)  # Backups, snapshots and hashes end by themselves.
+            yield Pause(_CHECK_INTERVAL)  # Backups, snapshots and hashes end by themselves.
         done = [*rpc.call.metadata.get(DEFRAGMENTED, "").split(), f"{self.member.id:x}"]
         waiting = [process for process in self._processes() if f"{process:x}" not in done]
         if not waiting or rpc.call.over:
             return b""
         self._pass_on(rpc, waiting[0], b"", (DEFRAGMENTED, " ".join(done)))
         return None
+
+    def _await_sweeps(self, rpc: Rpc) -> Steps[None]:
+        """Wait until the rows of earlier compactions are removed. A rewrite of the files would keep them.
+
+        That needs leaders. It may take half of the caller's time, and ends at the next compaction.
+        """
+        host, call = self.member.host, rpc.call
+        compactions = compaction_state(self.member)[0]
+        while (
+            compaction_state(self.member) == (compactions, True)
+            and all(group.leader for group in host.groups.values())
+            and not call.over
+            and (call.deadline is None or host.clock.now() < (call.started + call.deadline) // 2)
+        ):
+            yield Pause(_CHECK_INTERVAL)
 
     def _processes(self) -> list[NodeId]:
         """The nodes of this server: see `data_nodes.processes`."""

@@ -39,6 +39,8 @@ def served(*flags, **settings):
     [
         ("OSTRAKA_DATADIR", "OSTRAKA_DATA_DIR"),
         ("OSTRAKA_DEFAULT_DATA_DRI", "OSTRAKA_DEFAULT_DATA_DIR"),
+        ("OSTRAKA_DATA_DIRECTORY", "OSTRAKA_DATA_DIR"),
+        ("OSTRAKA_BACKUP_DIRECTORY", "OSTRAKA_BACKUP_DIR"),
         ("ETCD_DATADIR", "ETCD_DATA_DIR"),
         ("OSTRAKA_REQUIRE_USER", "OSTRAKA_REQUIRE_USERS"),
         ("OSTRAKA_BACKUPS_DIR", "OSTRAKA_BACKUP_DIR"),
@@ -87,6 +89,15 @@ def test_a_relative_directory_in_a_file_serves_only_where_it_has_data(monkeypatc
     for file in ("data-dir: data", "wal-dir: log"):
         with pytest.raises(ConfigurationError, match="depends on the working directory"):
             config_of(file=file)
+
+
+@pytest.mark.parametrize("flag", ["--data-dir=", "--config-file="])
+def test_a_flag_without_its_path_begins_no_database_in_the_working_directory(flag):
+    with pytest.raises(ConfigurationError, match="has no value"):
+        config_of(flag)
+    assert config_of(flag, "--data-dir=data").data_dir == Path("data")
+    fill("default.ostraka")
+    assert served(flag) == b"value"
 
 
 def test_typed_paths_and_the_default_of_etcd_may_be_relative():

@@ -24,4 +24,4 @@ def intended_name(name: str, known: Iterable[str], similarity: float = MIN_SIMIL
 
 
 def _letters(name: str) -> str:
-    return "".join(filter(str.isalnum, name.lower()))
+    return "".join(filter(str.isalnum, name.lower())).replace("directory", "dir")

@@ -36,8 +36,8 @@ def check_places(config: ServerConfig, settings: Mapping[str, Setting], warnings
             if has_data(config, Path(other.text)):
                 raise ConfigurationError(f"{_conflict(given['data-dir'], other)}. The latter has data")
         doubts = [*filter(None, map(_doubt, given.values()))]
-        if "data-dir" not in given and config.name != without_blanks(config.name):
-            doubts.append(_doubt(settings["name"]))
+        if "data-dir" not in given:
+            doubts += _doubts_of_default(config, settings)
         if doubts and not has_data(config, config.data_dir):
             raise ConfigurationError(f"{doubts[0]}. {config.data_dir.absolute()} has no data, and nothing was changed")
         warnings += [f"{doubt}. This node starts only because {config.data_dir} has its data" for doubt in doubts]
@@ -66,6 +66,15 @@ def _doubt(setting: Setting) -> str:
     if setting.is_in_file and is_relative and not re.fullmatch(_DEFAULT_DIRECTORY, text):
         return f"{source} is {text!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"
     return ""
+
+
+def _doubts_of_default(config: ServerConfig, settings: Mapping[str, Setting]) -> list[str]:
+    """The reasons why the default data directory may not be the intended one."""
+    doubts = [_doubt(settings["name"])] if config.name != without_blanks(config.name) else []
+    for name in ("data-dir", "config-file"):
+        if settings.get(name) == Setting("", f"--{name}"):
+            doubts.append(f"--{name} has no value, as from an unset variable: give a path, or leave the flag out")
+    return doubts
 
 
 def _conflict(setting: Setting, other: Setting) -> str:

@@ -30,6 +30,7 @@ def test_a_node_without_a_certificate_waits_for_root(tmp_path, is_replacement):
         until(lambda: any("has shown no certificate" in each.output() for each in members))
         time.sleep(10)
         assert root.members() == before and not node.is_ready()
+        until(lambda: "need peer certificates" in node.output())
 
         if is_replacement:
             [old] = [each.id for each in before if each.name == node.name]

@@ -255,7 +255,7 @@ class EmptyMember:
             "the running cluster to add it",
             "if its volume is only late, mount it; if the wait lasts, follow the other findings of `ostraka doctor` "
             f"at a running member; if none explains it, see the log of the member at {url}, "
-            "which needs --auto-join, too",
+            "which needs --auto-join, too; with users, both also need peer certificates",
         )
 
     async def _send_application(self, url: str) -> None:

@@ -131,7 +131,7 @@ async def test_the_revision_of_a_watch_advances_after_all_events_of_a_transactio
             item = await anext(changes)
             assert isinstance(item, Event)
             revisions.append((item.revision, changes.revision))
-        assert revisions == [(done.revision, 0)] * 4 + [(done.revision, done.revision)]
+        assert revisions == [(done.revision, done.revision - 1)] * 4 + [(done.revision, done.revision)]
         await changes.request_progress()
         item = await anext(changes)
         assert isinstance(item, Bookmark) and item.revision >= done.revision and changes.revision == item.revision

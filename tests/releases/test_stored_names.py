@@ -16,6 +16,8 @@ from ostraka.model.tagged import decode_tagged, encode_tagged
 CLASSES = {
     "ostraka.client.buckets": "BucketSession Quorums",
     "ostraka.client.collections.asynchronous": "Page RowChange Unique",
+    "ostraka.client.collections.following": "Restart RowBatch",
+    "ostraka.client.collections.watches": "RowChange",
     "ostraka.client.operations": "BoundTxn Delete Get Put Txn",
     "ostraka.client.results": "DeleteResult KeyValue Member Order PutResult RangeResult SortBy Status TxnResult",
     "ostraka.client.watch": "Bookmark Event EventKind",

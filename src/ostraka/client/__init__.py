@@ -62,8 +62,10 @@ from ostraka.client.watch import AsyncWatch, Bookmark, Event, EventKind
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
     from ostraka.client.buckets import AsyncBucket, BucketSession
-    from ostraka.client.collections.asynchronous import AsyncCollection, Page, RowChange, unique
+    from ostraka.client.collections.asynchronous import AsyncCollection, Page, unique
     from ostraka.client.collections.blocking import Collection
+    from ostraka.client.collections.following import Restart, RowBatch
+    from ostraka.client.collections.watches import RowChange
 
 __all__ = [
     "AsyncBucket",
@@ -102,6 +104,8 @@ __all__ = [
     "Put",
     "PutResult",
     "RangeResult",
+    "Restart",
+    "RowBatch",
     "RowChange",
     "Session",
     "SortBy",
@@ -117,7 +121,9 @@ __all__ = [
 
 _LOADED_LATER: Final = {
     **dict.fromkeys(("AsyncBucket", "BucketSession"), "buckets"),
-    **dict.fromkeys(("AsyncCollection", "Page", "RowChange", "unique"), "collections.asynchronous"),
+    **dict.fromkeys(("AsyncCollection", "Page", "unique"), "collections.asynchronous"),
+    **dict.fromkeys(("Restart", "RowBatch"), "collections.following"),
+    "RowChange": "collections.watches",
     "Bucket": "blocking_buckets",
     "Collection": "collections.blocking",
 }

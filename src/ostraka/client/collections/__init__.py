@@ -5,6 +5,9 @@
 - `reading`       rows that another version of their class has written;
 - `new_rows`      inserts with one request;
 - `bulk`          writes and deletions of many rows;
+- `many_keys`     reads of many rows by their keys;
+- `watches`       the changes of rows; `following` puts the existing rows first; `blocking_watches`: for threads;
+- `drop`          the removal of a collection;
 - `rewrite`       the online rewrite of all rows;
 - `ranges`        the keys that a selection covers; `search_fields` converts its values;
 - `slips`         selections that look like mistakes; `zones` compares the time zones of bounds and rows;

@@ -14,13 +14,16 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypedDict, Unpack, overload
 from uuid import UUID
 
 from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkWrite
+from ostraka.client.collections.drop import drop
+from ostraka.client.collections.following import AsyncFollower
 from ostraka.client.collections.indexes import CheckedSchema, Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.many_keys import key_list, read_rows
 from ostraka.client.collections.new_rows import NewRows
 from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
@@ -32,13 +35,14 @@ from ostraka.client.collections.slips import (
     refuse_unnamed_fields,
     refuse_wide_deletion,
 )
+from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.typed_json.rules import ValueRule
-from ostraka.client.watch import AsyncWatch, Event, EventKind
+from ostraka.client.watch import Bookmark
 from ostraka.errors import AlreadyExists, Conflict, Refused
 from ostraka.model import key_layouts
 from ostraka.model.shapes import get_field
@@ -86,15 +90,6 @@ class Page(Generic[Row]):
 
     items: list[Row]
     cursor: str | None
-
-
-@dataclass(frozen=True)
-class RowChange(Generic[Row]):
-    """The change of a row. `row`: None if it was deleted. `previous`: None if it is new, or that one is compacted."""
-
-    row: Row | None
-    previous: Row | None
-    revision: int
 
 
 @dataclass(frozen=True)
@@ -167,6 +162,11 @@ class AsyncCollection(Generic[Row]):
         return None
 
     @_awaited
+    async def get_many(self, keys: Iterable[RowKey]) -> list[Row | None]:
+        """The rows with these keys, in their order, all at one revision. A missing row is None."""
+        return await read_rows(self._reader, [self._spellings(key) for key in key_list(keys)])
+
+    @_awaited
     async def put(self, row: Row) -> None:
         """Add a row, or replace the one with its key, except for stored fields that the class lacks.
 
@@ -185,8 +185,18 @@ class AsyncCollection(Generic[Row]):
 
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         """
+        return await self._write_many(rows, self._bulk_write(replaces=True))
+
+    @_awaited
+    async def insert_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
+        """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
+
+        Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
+        """
+        return await self._write_many(rows, self._bulk_write(replaces=False))
+
+    async def _write_many(self, rows: Iterable[Row] | AsyncIterable[Row], bulk: BulkWrite[Row]) -> int:
         source = rows if isinstance(rows, AsyncIterable) else _asynchronous(iter(rows))
-        bulk = self._bulk_write()
         with bulk.reporting():
             try:
                 async for row in source:
@@ -198,8 +208,8 @@ class AsyncCollection(Generic[Row]):
             await bulk.flush()
         return bulk.done
 
-    def _bulk_write(self) -> BulkWrite[Row]:
-        return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None)
+    def _bulk_write(self, replaces: bool) -> BulkWrite[Row]:
+        return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None, replaces=replaces)
 
     @_awaited
     async def insert(self, row: Row) -> None:
@@ -345,10 +355,35 @@ class AsyncCollection(Generic[Row]):
         rows = [row async for batch in self._batches(selected, pairs[:limit]) for row in batch]
         return Page(rows, pairs[limit - 1].key.hex() if len(pairs) > limit else None)
 
-    def watch(self, *, start_revision: int = 0) -> AsyncRowWatch[Row]:
-        """The changes of all rows, from `start_revision` on; 0: from now on. It is never part of a transaction."""
-        events = self._client.watch(prefix=self._indexes.row_prefix, start_revision=start_revision, prev_kv=True)
+    @overload
+    def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> AsyncRowWatch[RowChange[Row]]: ...
+    @overload
+    def watch(self, *, start_revision: int = 0, bookmarks: bool) -> AsyncRowWatch[RowChange[Row] | Bookmark]: ...
+    def watch(self, *, start_revision: int = 0, bookmarks: bool = False) -> AsyncRowWatch[Any]:
+        """The changes of all rows, from `start_revision` on; 0: from now on. It is never part of a transaction.
+
+        `bookmarks`: also return a `Bookmark` from time to time.
+        """
+        prefix = self._indexes.row_prefix
+        events = self._client.watch(prefix=prefix, start_revision=start_revision, prev_kv=True, bookmarks=bookmarks)  # type: ignore[call-overload]
         return AsyncRowWatch(events, self._reader_in(None))
+
+    def follow(self, position: str | None = None) -> AsyncFollower[Row]:
+        """The existing rows, and then each change, in batches. `position`: continue after the item that had it.
+
+        A `Restart` comes first, and again if the changes after the position are lost: then discard your rows.
+        It is never part of a transaction. Raises ValueError at a row that does not fit the class.
+        """
+        return AsyncFollower(self._reader_in(None), position)
+
+    async def drop(self) -> None:
+        """Remove the collection with its rows, indexes and schema. A later write begins a new one.
+
+        In a sharded keyspace, an error may leave some rows of a large collection, with their indexes: call it again.
+        """
+        if self._transaction is not None:
+            raise ValueError("drop() can't be part of a transaction: call it without within()")
+        await drop(self._client, self._indexes)
 
     async def build_indexes(self) -> None:
         """Complete the declared indexes, in many small transactions. Otherwise the first call that needs them does it.
@@ -543,39 +578,6 @@ class AsyncCollection(Generic[Row]):
             return True
         index = await self._indexes.stored(selected.transaction, selected.index)
         return self._indexes.entry(index, key.removeprefix(self._indexes.row_prefix), row) in selected.ranges
-
-
-class AsyncRowWatch(Generic[Row]):
-    """The changes of a collection's rows: use it with `async with` and `async for`, like an `AsyncWatch`."""
-
-    def __init__(self, events: AsyncWatch[Event], row_type: RowReader[Row]) -> None:
-        """`row_type` is the reader that decodes the rows."""
-        self._events: Final = events
-        self._reader: Final = row_type
-        self._pending: Event | None = None  # It stays if a call fails or is cancelled while its row is completed.
-
-    async def __aenter__(self) -> Self:
-        await self._events.__aenter__()
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        await self._events.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> RowChange[Row]:
-        self._pending = event = self._pending or await anext(self._events)
-        pairs = (event.kv if event.kind == EventKind.PUT else None, event.previous)
-        try:
-            row, previous = [
-                None if pair is None else (await self._reader.row(pair.key, pair.value))[0] for pair in pairs
-            ]
-        except ValueError:  # The row will never fit, so the next call continues after it.
-            self._pending = None
-            raise
-        self._pending = None
-        return RowChange(row, previous, event.revision)
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -8,45 +8,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self, Unpack
+from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
 
 from ostraka.client.collections.asynchronous import (
     AsyncCollection,
-    AsyncRowWatch,
     FieldValue,
     Page,
-    RowChange,
     RowKey,
     Selection,
 )
+from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
+from ostraka.client.collections.bulk import BulkWrite
+from ostraka.client.collections.many_keys import key_list
 from ostraka.client.collections.row_types import Row
-from ostraka.client.signals import may_run_handler
-from ostraka.client.threads import BlockingContext, BlockingWrapper, Result, ThreadShare, blocking
+from ostraka.client.collections.watches import AsyncRowWatch, RowChange
+from ostraka.client.threads import BlockingWrapper, ThreadShare, blocking
+from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
 
 if TYPE_CHECKING:
     from ostraka.client.blocking import Transaction
-
-
-def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Result]) -> Result:
-    """Read or insert rows, inline if nothing else in this thread can interfere.
-
-    Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt
-    the generators of a scan, and close them at its end.
-    """
-    if may_run_handler() or asyncio._get_running_loop() is not None:
-        return thread.wait(coroutine)
-    return thread.run(coroutine)
-
-
-class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
-    """The changes of a collection's rows: use it with `with` and `for`, like a `Watch`."""
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> RowChange[Row]:
-        return _read(self._thread, self._wrapped.__anext__())
 
 
 class _CallingThread:
@@ -108,6 +89,10 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """The row with this key, or None."""
         return _read(self._thread, self._wrapped.get(key))
 
+    def get_many(self, keys: Iterable[RowKey]) -> list[Row | None]:
+        """The rows with these keys, in their order, all at one revision. A missing row is None."""
+        return self._thread.wait(self._wrapped.get_many(key_list(keys)))
+
     def put(self, row: Row) -> None:
         """Add a row, or replace the one with its key, except for stored fields that the class lacks.
 
@@ -122,8 +107,18 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         The iterable runs in this thread, so it may block and use the client.
         """
+        return self._write_many(rows, self._wrapped._bulk_write(replaces=True))
+
+    def insert_many(self, rows: Iterable[Row]) -> int:
+        """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
+
+        Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
+        The iterable runs in this thread, so it may block and use the client.
+        """
+        return self._write_many(rows, self._wrapped._bulk_write(replaces=False))
+
+    def _write_many(self, rows: Iterable[Row], bulk: BulkWrite[Row]) -> int:
         source = iter(rows)
-        bulk = self._wrapped._bulk_write()
         with bulk.reporting():
             try:
                 for row in source:
@@ -194,16 +189,29 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
         return _read(self._thread, self._wrapped.page(limit, cursor=cursor, **selection))
 
-    def watch(self, *, start_revision: int = 0) -> RowWatch[Row]:
+    @overload
+    def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> RowWatch[RowChange[Row]]: ...
+    @overload
+    def watch(self, *, start_revision: int = 0, bookmarks: bool) -> RowWatch[RowChange[Row] | Bookmark]: ...
+    def watch(self, *, start_revision: int = 0, bookmarks: bool = False) -> RowWatch[Any]:
         """The changes of all rows, from `start_revision` on; 0: from now on. It is never part of a transaction.
 
+        `bookmarks`: also return a `Bookmark` from time to time.
         The watch is created when this returns.
         """
 
-        async def begin() -> AsyncRowWatch[Row]:
-            return await self._wrapped.watch(start_revision=start_revision).__aenter__()
+        async def begin() -> AsyncRowWatch[Any]:
+            return await self._wrapped.watch(start_revision=start_revision, bookmarks=bookmarks).__aenter__()
 
         return RowWatch(self._thread.wait(begin()), self._thread)
+
+    def follow(self, position: str | None = None) -> Follower[Row]:
+        """The existing rows, and then each change, in batches. `position`: continue after the item that had it.
+
+        A `Restart` comes first, and again if the changes after the position are lost: then discard your rows.
+        It is never part of a transaction. Raises ValueError at a row that does not fit the class.
+        """
+        return Follower(self._wrapped.follow(position), self._thread)
 
     def rewrite(
         self,
@@ -227,4 +235,5 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         )
 
     build_indexes = blocking(AsyncCollection.build_indexes)
+    drop = blocking(AsyncCollection.drop)
     drop_index = blocking(AsyncCollection.drop_index)

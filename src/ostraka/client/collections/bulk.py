@@ -1,4 +1,4 @@
-"""`put_many` and `delete_many`: the effect of a loop of `put` or `delete`, with many rows in each transaction.
+"""`put_many`, `insert_many` and `delete_many`: the effect of a loop, with many rows in each transaction.
 
 One batch is in memory, and batches are committed in order. So after an error, one number tells how far the call came.
 
@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
-from ostraka.client.collections.keys import lacks_field
+from ostraka.client.collections.keys import key_as_text, lacks_field
 from ostraka.client.collections.ranges import PairScan, Ranges
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
@@ -80,12 +80,13 @@ class _Bulk:
 
 
 class BulkWrite(_Bulk, Generic[Row]):
-    """One call of `put_many`."""
+    """One call of `put_many`, which `replaces` rows, or of `insert_many`."""
 
     _error = PartlyStored
 
-    def __init__(self, row_type: RowType[Row], indexes: Indexes, change: Change, commits: bool) -> None:
+    def __init__(self, row_type: RowType[Row], indexes: Indexes, change: Change, commits: bool, replaces: bool) -> None:
         super().__init__(indexes, change, commits)
+        self._replaces: Final = replaces
         self._type: Final = row_type
         self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in indexes.declared))
         self._batch: list[EncodedRow] = []
@@ -122,15 +123,18 @@ class BulkWrite(_Bulk, Generic[Row]):
         schema = await self._indexes.checked_schema(t)
         for position, row in enumerate(rows):
             try:
-                data = row.replacing(await t._value(self._indexes.row_prefix + row.key))
-                await self._indexes.write_row(t, row.key, data, schema)
+                stored = await t._value(self._indexes.row_prefix + row.key)
+                if stored is not None and not self._replaces:
+                    exists = f"{self._indexes.name} has the row {key_as_text(row.key)} already"
+                    raise AlreadyExists(f"{exists}: use put_many() to replace it")
+                await self._indexes.write_row(t, row.key, row.replacing(stored), schema)
             except (AlreadyExists, ValueError) as error:
                 return _Written(position, error)  # The rows before it are committed.
         return _Written(len(rows), None)
 
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps the next {uncertain}" if uncertain else "no others"
-        return f"put_many has stored the first {done} rows, and {rest}"
+        return f"{'put_many' if self._replaces else 'insert_many'} has stored the first {done} rows, and {rest}"
 
 
 class BulkDelete(_Bulk):

@@ -38,8 +38,7 @@ def test_calls_and_leases(member):
         assert not lease.lost.wait(timedelta(milliseconds=1))
         with pytest.raises(TimeoutError):
             Lock(client, "lock").acquire(timedelta(0))
-        with pytest.raises(ValueError, match="whole number"):
-            client.lease(timedelta(seconds=1.5))
+        assert client.lease(timedelta(seconds=1.5)).ttl == 2
 
 
 def test_queues_and_sagas(member, clock):

@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import overload
 
 Seconds = float | timedelta
-WholeSeconds = int | timedelta
 
 
 @overload

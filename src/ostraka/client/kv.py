@@ -2,20 +2,35 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Coroutine, Iterator, Mapping
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
+from ostraka.api.ttl_leases import ttl_in_id
 from ostraka.client import outside_writes, results
 from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
-from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put, Txn, ValueData, as_bytes
+from ostraka.client.operations import (
+    LAST_KEY,
+    BoundTxn,
+    CreateRevision,
+    Delete,
+    Get,
+    Key,
+    LeaseOf,
+    Put,
+    Txn,
+    ValueData,
+    as_bytes,
+)
 from ostraka.client.results import DeleteResult, KeyValue, Order, PutResult, RangeResult, SortBy, TxnResult
-from ostraka.client.ttl_leases import write_with_ttls
-from ostraka.errors import FutureRevision
+from ostraka.client.ttl_leases import seconds_left, write_with_ttls
+from ostraka.errors import FutureRevision, Refused
+from ostraka.model.consistency import Consistency
 from ostraka.transport import clocks
 
 PUT: Final = "/etcdserverpb.KV/Put"
@@ -69,7 +84,7 @@ class AsyncBasicKV:
         key: Key,
         value: ValueData = b"",
         *,
-        ttl: WholeSeconds | None = None,
+        ttl: Seconds | None = None,
         lease: int = 0,
         prev_kv: bool = False,
         ignore_value: bool = False,
@@ -221,7 +236,7 @@ class AsyncBasicKV:
 
 
 class AsyncKV(AsyncBasicKV):
-    """Base class of clients and sessions: the methods of `AsyncBasicKV`, etcd's transactions, and compactions."""
+    """Base class of clients and sessions: the methods of `AsyncBasicKV`, etcd's transactions, TTLs and compactions."""
 
     def txn(self) -> BoundTxn[Coroutine[Any, Any, TxnResult]]:
         """A new transaction. Example: `await client.txn().when(…).then(…).otherwise(…).commit()`."""
@@ -237,6 +252,43 @@ class AsyncKV(AsyncBasicKV):
             return results.txn_result(reply)
         level = Level(consistency, max_staleness)
         return results.txn_result(await self._read(TXN, txn.message(), timeout, level))
+
+    async def ttl(self, key: Key, *, timeout: Seconds | None = None) -> float | None:
+        """The seconds until a key expires, rounded up. `math.inf`: it has no TTL or lease. None: it does not exist."""
+        ended = 0
+        while (pair := await self.get(key, consistency=Consistency.LINEARIZABLE, timeout=timeout)) is not None:
+            if not pair.lease:
+                return math.inf
+            if pair.mod_revision == ended:  # etcd forgets a lease just before its keys.
+                break
+            if (seconds := await seconds_left(self._calls, pair.lease, timeout)) is not None:
+                return seconds
+            ended = pair.mod_revision  # The key has expired meanwhile, or has got another lease.
+        return None
+
+    async def touch(self, key: Key, ttl: Seconds, *, timeout: Seconds | None = None) -> bool:
+        """Let a key expire `ttl` seconds from now, and keep its value. Returns False if it does not exist.
+
+        Raises Refused if the key has a lease that is not from a `ttl`, as that of a lock is.
+        """
+        seconds, name = check_ttl(ttl), as_bytes(key)
+        pair = await self.get(name, consistency=Consistency.LINEARIZABLE, timeout=timeout)
+        if pair is None:
+            return False
+        if pair.lease and not ttl_in_id(pair.lease):
+            raise Refused(
+                f"the key {name!r} has the lease {pair.lease:x} of a lock or a program, so nothing was done: renew "
+                "that lease, or take the key from it with put(key, ignore_value=True, ttl=…)"
+            )
+        is_same_key = CreateRevision(name) == pair.create_revision
+
+        async def attach(leases: Mapping[int, int]) -> TxnResult:
+            put = Txn().when(LeaseOf(name) == pair.lease).then(Put(name, lease=leases[seconds], ignore_value=True))
+            return await self.commit(Txn().when(is_same_key).then(put), timeout)
+
+        # If a concurrent write has replaced the lease, this call counts as made just before it, and has nothing left
+        # to do. With retries instead, n concurrent calls for one key would need n² requests.
+        return (await write_with_ttls(self._calls, {seconds: [name]}, attach, timeout)).succeeded
 
     async def compact(self, revision: int, *, physical: bool = False, timeout: Seconds | None = None) -> int:
         """Compact the history before `revision`, and return the store's revision. `physical`: wait for the removal."""

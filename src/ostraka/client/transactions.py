@@ -26,7 +26,7 @@ from ostraka.client.awaited import awaited_in, cancelled_tasks
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.inline import is_inline, to_loop
-from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.kv import DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
@@ -351,7 +351,7 @@ class AsyncTransaction(AsyncBasicKV):
                 await self._sessions.commit(empty)
 
     @_awaited
-    async def add(self, key: Key, amount: int, *, ttl: WholeSeconds | None = None) -> None:
+    async def add(self, key: Key, amount: int, *, ttl: Seconds | None = None) -> None:
         """Add to the whole number that a key has as decimal text. A missing key counts as 0, and a lease stays.
 
         `ttl`: the key is deleted after these seconds, unless it has a TTL or a lease already. This reads the key.

@@ -102,7 +102,12 @@ async def write_with_ttls(
 
 async def _all_exist(calls: Calls, leases: Iterable[int], timeout: Seconds | None) -> bool:
     for number in leases:
-        reply = await calls.unary(_TIME_TO_LIVE, etcd.LeaseTimeToLiveRequest(ID=number), timeout, repeatable=True)
-        if reply.TTL == -1:
+        if await seconds_left(calls, number, timeout) is None:
             return False
     return True
+
+
+async def seconds_left(calls: Calls, number: int, timeout: Seconds | None) -> int | None:
+    """The time until the lease with this id ends, rounded up, and at least 1. None: it has ended."""
+    reply = await calls.unary(_TIME_TO_LIVE, etcd.LeaseTimeToLiveRequest(ID=number), timeout, writes=False)
+    return None if reply.TTL == -1 else max(1, min(int(reply.TTL) + 1, int(reply.grantedTTL)))

@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
-from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.locks import AsyncQueuedKey, is_contender, time_limit, timeout_error, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
@@ -97,7 +97,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
         name: Key,
         clients: int,
         *,
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`clients`: the number of clients. `ttl`: seconds after which a client that has died counts as left.

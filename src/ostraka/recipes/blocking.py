@@ -20,7 +20,7 @@ from typing import Any, TypeVar, cast
 from ostraka.client import Client, blocking
 from ostraka.client.blocking import Held, QueuedKey
 from ostraka.client.connections import forks
-from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper, acquiring, releasing
 from ostraka.client.threads import blocking as as_blocking
@@ -36,9 +36,7 @@ OnChange = Callable[[Change], None]
 class Lock(blocking.Lock):
     """The blocking version of `AsyncLock`."""
 
-    def __init__(
-        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
-    ) -> None:
+    def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncLock`."""
         super().__init__(locks.AsyncLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread)
 
@@ -46,9 +44,7 @@ class Lock(blocking.Lock):
 class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
     """The blocking version of `AsyncReadWriteLock`."""
 
-    def __init__(
-        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
-    ) -> None:
+    def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncReadWriteLock`."""
         super().__init__(
             locks.AsyncReadWriteLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread
@@ -67,7 +63,7 @@ class Semaphore(blocking.Lock):
     """The blocking version of `AsyncSemaphore`."""
 
     def __init__(
-        self, client: Client, name: Key, slots: int, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+        self, client: Client, name: Key, slots: int, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncSemaphore`."""
         self._semaphore = locks.AsyncSemaphore(inner_client(client, self), name, slots, ttl=ttl, timeout=timeout)
@@ -82,9 +78,7 @@ class Semaphore(blocking.Lock):
 class Election(blocking.Election):
     """The blocking version of `AsyncElection`."""
 
-    def __init__(
-        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
-    ) -> None:
+    def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncElection`."""
         self._election = locks.AsyncElection(inner_client(client, self), name, ttl=ttl, timeout=timeout)
         super().__init__(self._election, client._thread)
@@ -140,7 +134,7 @@ class DoubleBarrier(QueuedKey[barriers.AsyncDoubleBarrier], BlockingContext[barr
     """The blocking version of `AsyncDoubleBarrier`."""
 
     def __init__(
-        self, client: Client, name: Key, clients: int, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+        self, client: Client, name: Key, clients: int, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncDoubleBarrier`."""
         barrier = barriers.AsyncDoubleBarrier(inner_client(client, self), name, clients, ttl=ttl, timeout=timeout)
@@ -181,7 +175,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         client: Client,
         name: Key,
         *,
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         timeout: Seconds | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
         retry_delay: Seconds = 1.0,
@@ -241,7 +235,7 @@ class PeriodicJob(BlockingContext[periodic.AsyncPeriodicJob]):
         cron: str = "",
         zone: str = "UTC",
         missed: periodic.Missed = "all",
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         attempts: int | None = 10,
         retry_delay: Seconds = 1.0,
     ) -> None:
@@ -350,7 +344,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
             registry.AsyncRegistry(inner_client(client, self), service, call, timeout=timeout), client._thread
         )
 
-    def register(self, address: str, metadata: Any = None, *, ttl: WholeSeconds = 10) -> Registration:
+    def register(self, address: str, metadata: Any = None, *, ttl: Seconds = 10) -> Registration:
         """Register an instance while the returned context is entered: see `AsyncRegistry.register`."""
         return Registration(self._wrapped.register(address, metadata, ttl=ttl), self._thread)
 

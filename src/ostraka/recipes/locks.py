@@ -28,7 +28,7 @@ from ostraka.client import (
     Txn,
     locks,
 )
-from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.locks import is_contender, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Interrupted, NotExecuted, NotOwner
@@ -47,7 +47,7 @@ class AsyncLock(locks.AsyncLock):
     """
 
     def __init__(
-        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+        self, client: AsyncClient, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """`ttl`: seconds after the death of the owner until another client gets the lock.
 
@@ -66,7 +66,7 @@ class AsyncReadWriteLock:
     """
 
     def __init__(
-        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+        self, client: AsyncClient, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """The arguments are those of `AsyncLock`."""
         self.name: Final = as_bytes(name)
@@ -87,7 +87,7 @@ class _PartOfLock(AsyncLock):
     """The read lock or the write lock of an `AsyncReadWriteLock`."""
 
     def __init__(
-        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: WholeSeconds, timeout: Seconds | None
+        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: Seconds, timeout: Seconds | None
     ) -> None:
         """`blockers`: after the name, the prefix of the older keys for which this lock waits."""
         super().__init__(client, name + part, ttl=ttl, timeout=timeout)
@@ -115,7 +115,7 @@ class AsyncSemaphore(AsyncLock):
         name: Key,
         slots: int,
         *,
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`slots`: the number of slots, the same for all clients. The other arguments are those of `AsyncLock`."""
@@ -188,7 +188,7 @@ class AsyncElection(locks.AsyncElection):
     """
 
     def __init__(
-        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+        self, client: AsyncClient, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """`ttl`: seconds after the death of the leader until another candidate leads.
 

@@ -17,7 +17,7 @@ from typing import Any, Final, Literal, Self
 import msgspec
 
 from ostraka.client import AsyncClient, ModRevision, Put, Txn, tracing
-from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.operations import Key
 from ostraka.client.threads import ThreadShare
@@ -63,7 +63,7 @@ class AsyncPeriodicJob:
         cron: str = "",
         zone: str = "UTC",
         missed: Missed = "all",
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         attempts: int | None = 10,
         retry_delay: Seconds = 1.0,
     ) -> None:

@@ -40,7 +40,7 @@ from ostraka.client import (
 )
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.handles import NOT_ENTERED, MustBeEntered
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, not_entered
 from ostraka.client.locks import (
@@ -109,7 +109,7 @@ class AsyncQueue:
         client: AsyncClient,
         name: Key,
         *,
-        ttl: WholeSeconds = 10,
+        ttl: Seconds = 10,
         timeout: Seconds | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
         retry_delay: Seconds = 1.0,

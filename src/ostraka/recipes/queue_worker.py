@@ -23,7 +23,7 @@ from ostraka.client import (
     Txn,
     Version,
 )
-from ostraka.client.durations import WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.handles import to_the_end
 from ostraka.client.lease import AsyncLease
 from ostraka.client.locks import (
@@ -100,7 +100,7 @@ class QueueWorker(AsyncQueuedKey):
     """A worker's key among those of all workers of a queue. The oldest worker returns the items of dead ones."""
 
     def __init__(
-        self, client: AsyncClient, keys: QueueKeys, ttl: WholeSeconds, attempts: int | None, skipped: Container[bytes]
+        self, client: AsyncClient, keys: QueueKeys, ttl: Seconds, attempts: int | None, skipped: Container[bytes]
     ) -> None:
         """`skipped`: the keys of items that it must not take."""
         super().__init__(client._calls, keys.workers, ttl, None)

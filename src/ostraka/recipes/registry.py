@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client import AsyncClient, KeyValue
-from ostraka.client.durations import Seconds, WholeSeconds
+from ostraka.client.durations import Seconds
 from ostraka.client.handles import MustBeEntered
 from ostraka.client.locks import AsyncQueuedKey
 from ostraka.client.operations import Key, as_bytes
@@ -110,7 +110,7 @@ class AsyncRegistry(AsyncMirror):
         super().__init__(client, as_bytes(service) + b"/", on_change, timeout)
         self.service: Final = as_bytes(service)
 
-    def register(self, address: str, metadata: Any = None, *, ttl: WholeSeconds = 10) -> AsyncRegistration:
+    def register(self, address: str, metadata: Any = None, *, ttl: Seconds = 10) -> AsyncRegistration:
         """Register an instance while the returned context is entered. It needs no entered registry.
 
         `metadata`: data that JSON can represent. `ttl`: seconds after the death of the instance until it disappears.

@@ -51,7 +51,7 @@ class Cluster:
         self.leases = self.store.database._context.leases
         monkeypatch.setattr(lease, "clock", lambda: self.store.now / SECOND)
 
-    async def unary(self, path, request, timeout, repeatable):
+    async def unary(self, path, request, timeout, **options):
         self.requests[path] += 1
         if path != lease.GRANT:
             return etcd.LeaseTimeToLiveResponse(TTL=self.store.do(c.LeaseTimeToLive(request.ID)).remaining)

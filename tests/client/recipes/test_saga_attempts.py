@@ -343,10 +343,10 @@ async def test_a_worker_keeps_only_the_runs_that_are_due_soon(member, clock, mon
         await wait_for_any(worker.work(), check())
 
 
-@pytest.mark.parametrize("seconds", ["60", timedelta(0), [60], 0, 1.5, float("nan")])
+@pytest.mark.parametrize("seconds", ["60", timedelta(0), [60], 0, -1.5, float("nan")])
 def test_a_wrong_time_for_finished_runs_is_named(seconds):
     with pytest.raises(
-        ValueError if isinstance(seconds, int | float | timedelta) else TypeError, match="keep_finished is a whole"
+        ValueError if isinstance(seconds, int | float | timedelta) else TypeError, match="keep_finished is a number"
     ):
         Saga("trip", keep_finished=seconds)
 

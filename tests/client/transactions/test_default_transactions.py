@@ -41,7 +41,7 @@ def test_keys_end_with_their_lease_or_ttl(client):
     with pytest.raises(LeaseNotFound), client.transaction() as t:
         t.put("a")
         t.put("b", lease=lease.id)
-    for wrong in ({"ttl": 0}, {"ttl": 1.5}, {"ttl": 1, "lease": 1}):
+    for wrong in ({"ttl": 0}, {"ttl": -1.5}, {"ttl": 1, "lease": 1}):
         with pytest.raises(ValueError, match=r"time to live|omit lease"):
             client.put("k", **wrong)
     assert not client.get_prefix("").kvs

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
+from ostraka.admin.backup.buckets import create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
 from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, allow_bootstrap, begun_source
@@ -36,6 +36,7 @@ from ostraka.backup.etcd_file.own_buckets import restored_fences, restored_objec
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
+from ostraka.client.bucket_creation import LIST
 from ostraka.database.access.auth import ROOT
 from ostraka.database.access.revocations import missing_roles
 from ostraka.database.access.users import Role, User, is_stored_key

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
-from ostraka.admin.backup.buckets import LIST, bucket_lines, hint_warning, save_bucket
+from ostraka.admin.backup.buckets import bucket_lines, hint_warning, save_bucket
 from ostraka.admin.backup.catalog import Backup
 from ostraka.admin.backup.data_nodes import saved_data_nodes
 from ostraka.admin.backup.holds import HistoryHolds
@@ -47,6 +47,7 @@ from ostraka.client import Client
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
 from ostraka.client.bft.quorum_calls import QuorumCalls
+from ostraka.client.bucket_creation import LIST
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused

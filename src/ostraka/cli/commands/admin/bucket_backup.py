@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from ostraka.admin.backup.buckets import (
-    LIST,
     bucket_pairs,
     create_bucket,
     find_bucket,
@@ -26,6 +25,7 @@ from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
 from ostraka.client import Client
+from ostraka.client.bucket_creation import LIST
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 
 

@@ -7,7 +7,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.policies import POLICIES
 from ostraka.api.services import METHODS
-from ostraka.client.connections.login import NEED_ROOT
+from ostraka.client.connections.denials import NEED_ROOT
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.commands import (
     ClusterVersion,
@@ -99,7 +99,7 @@ def test_no_method_is_open_without_a_caller(world):
 def test_the_client_knows_all_methods_for_which_no_permission_is_enough():
     for_root = [path for path, policy in POLICIES.items() if policy.need == "root"]
     missing = [path for path in for_root if not path.startswith((*NEED_ROOT, "/ostraka.v1.Signed/"))]
-    assert not missing, "add them to NEED_ROOT in client/connections/login.py"
+    assert not missing, "add them to NEED_ROOT in client/connections/denials.py"
 
 
 def test_a_call_needs_a_valid_token_and_the_permission(either):

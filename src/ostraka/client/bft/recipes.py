@@ -22,6 +22,7 @@ from ostraka.client.locks import RETRY_PAUSE, AsyncQueuedKey
 from ostraka.client.operations import Get
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
 from ostraka.client.watch import AsyncWatch, Event, create_request
+from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.errors import EventsLost, Lost, OstrakaError, Refused
 from ostraka.translation.elections import CAMPAIGN, OBSERVE, leader_response
 from ostraka.translation.locks import FENCING_TOKEN, LOCK, SESSION_EXPIRED, SESSION_TTL, key_prefix
@@ -160,6 +161,8 @@ def refusal_of(calls: QuorumCalls, error: OstrakaError) -> tuple[int, str]:
     """The gRPC status and message for this error. They are those of etcd, if it has the same error."""
     if isinstance(error, Lost):
         return SESSION_EXPIRED.code, SESSION_EXPIRED.message
+    if str(error).startswith(f"{calls.name}: {PERMISSION_DENIED.message}"):
+        return Status.UNKNOWN, PERMISSION_DENIED.message  # Without the explanation, since etcd's clients compare it.
     if isinstance(error, Refused):
         return Status.UNKNOWN, str(error).removeprefix(f"{calls.name}: ")
     return Status.UNAVAILABLE, f"ostraka: {error}"

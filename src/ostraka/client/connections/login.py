@@ -21,17 +21,6 @@ if TYPE_CHECKING:
 
 AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
-
-NEED_ROOT: Final = (
-    "/ostraka.v1.History/Hold",
-    "/etcdserverpb.Auth/",
-    "/etcdserverpb.Cluster/",
-    "/etcdserverpb.Maintenance/",
-    "/etcdserverpb.KV/Compact",
-    *[f"/ostraka.v1.{name}/" for name in ("Joining", "Keyspaces", "Mirror", "Monitoring", "Nodes")],
-    *[f"/ostraka.v1.Buckets/{name}" for name in ("Create", "Update", "Delete", "ChangeRing")],
-)
-"""Prefixes of the methods for which "permission denied" means that the user lacks the role root."""
 NO_USER: Final = "etcdserver: user name is empty"
 
 
@@ -168,17 +157,16 @@ class Tokens:
         self._refused = None
 
 
-def explain(error: OstrakaError, login: Login | None, path: str, request: Any) -> OstrakaError:
+def explain(error: OstrakaError, login: Login | None, path: str, request: Any, keyspace: str = "") -> OstrakaError:
     """Add the cause and the next step to an error about a missing permission or login. Other errors stay as they are.
 
-    `path`, `request`: the call that was refused.
+    `path`, `request`, `keyspace`: the call that was refused.
     """
     if isinstance(error, PermissionDenied) and "ostraka: " not in str(error):  # Only etcd's texts lack the cause.
+        from ostraka.client.connections.denials import describe_denial  # Most programs start faster without it.
+
         user = f"the user {login.user!r}" if login is not None and login.user else "this client's user"
-        key = getattr(request, "key", b"")
-        call = path.rpartition("/")[2] + (f" {key.decode(errors='backslashreplace')!r}" if key else "")
-        needs_root = path.startswith(NEED_ROOT)
-        step = "it needs the role root" if needs_root else "grant it with `ostraka role grant-permission`"
+        call, step = describe_denial(path, request, keyspace)
         return PermissionDenied(f"{error}: {user} has no permission for {call}, so nothing was done; {step}")
     if isinstance(error, Unauthenticated) and path != AUTHENTICATE:
         if login is None:

@@ -22,8 +22,8 @@ from ostraka.database.commands import (
 )
 from ostraka.server.audit.lines import MAX_LISTED_KEYS, NOT_EXECUTED, Fields, Line, add_key
 from ostraka.server.audit.methods import id_text
-from ostraka.server.monitoring.call_texts import named_ranges
 from ostraka.translation.locks import queue_key
+from ostraka.translation.named_ranges import named_ranges
 from ostraka.translation.operations import delete_of, put_of, txn_of
 from ostraka.translation.transactions import commit_of
 

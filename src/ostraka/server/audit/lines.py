@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.model.ids import MILLISECOND
-from ostraka.server.monitoring.call_texts import loggable_part
+from ostraka.translation.named_ranges import loggable_part
 
 MAX_LINE_BYTES: Final = 4096  # With the newline. Linux never splits such a write to a pipe (PIPE_BUF).
 MAX_TEXT_BYTES: Final = 400  # One key or name, as JSON. A line with one key has too few of them to exceed its limit.

@@ -20,10 +20,11 @@ from ostraka.api.monitoring import Denial
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.error_messages import PERMISSION_DENIED, USER_EMPTY, USER_NOT_FOUND
 from ostraka.model.ids import SECOND, Instant
-from ostraka.server.monitoring.call_texts import NamedRange, named_ranges, shown, shown_address, shown_keys
+from ostraka.server.monitoring.call_texts import shown, shown_address, shown_keys
 from ostraka.server.monitoring.records import MAX_DENIALS
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
+from ostraka.translation.named_ranges import NamedRange, named_ranges
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall

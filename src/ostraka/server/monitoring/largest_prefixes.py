@@ -16,8 +16,8 @@ from ostraka.database.mvcc import key_of
 from ostraka.model.ids import roll
 from ostraka.node.tasks.runner import rest, spawn
 from ostraka.node.tasks.steps import Waits
-from ostraka.server.monitoring.call_texts import loggable_part
 from ostraka.server.rpc.member import Member
+from ostraka.translation.named_ranges import loggable_part
 
 SAMPLES: Final = 2000  # Keys that are drawn from a full quota.
 MIN_SHARE: Final = 0.05  # Smaller prefixes are not named, and smaller changes of the size cause no new search.

@@ -16,9 +16,10 @@ from ostraka.api.monitoring import SlowCall
 from ostraka.database.access.users import Caller
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.scheduling.accounts import Account
-from ostraka.server.monitoring.call_texts import named_ranges, shown, shown_address, shown_keys
+from ostraka.server.monitoring.call_texts import shown, shown_address, shown_keys
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.translation.named_ranges import named_ranges
 from ostraka.transport.http2.errors import Status
 
 MAX_LOGGED: Final = 10  # Calls between two samples.

@@ -85,3 +85,8 @@ def _checked(text: str) -> str:
 def printable(text: str) -> str:
     r"""The text on one line, with escapes such as `\n` and `\x1b` in place of control characters."""
     return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def printable_json(text: str) -> str:
+    """As `printable`, for JSON without line breaks or tabs between its tokens. It keeps its meaning."""
+    return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

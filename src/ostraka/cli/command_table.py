@@ -72,6 +72,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "get": Command("commands.data.kv.get", "read a key or a range of keys"),
     "del": Command("commands.data.kv.delete", "delete a key or a range of keys"),
     "ls": Command("commands.data.ls.ls", "list keys as paths, like files in directories"),
+    "rows": Command("commands.data.rows.rows", "list the collections, or print their rows as JSON Lines"),
     "txn": Command("commands.data.txn.txn", "execute a transaction with conditions"),
     "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
     "export": Command("commands.data.json_lines.export_keys", "print keys and values as JSON Lines"),

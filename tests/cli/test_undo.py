@@ -270,6 +270,23 @@ def test_an_import_of_old_rows_keeps_unique_values_unique(client, ostraka, tmp_p
         users.put(User(4, "b"))
 
 
+@dataclass
+class Team:
+    id: int
+    mails: list[str]
+    members: list[User]
+
+
+def test_the_entries_of_lists_and_nested_fields_are_undone(client, ostraka):
+    teams = client.collection("teams", Team, key="id", indexes=[unique("mails"), "members.town"])
+    teams.put_many([Team(1, ["a", "b"], [User(1, "a"), User(2, "b", "Rome")]), Team(2, ["c"], [])])
+    before, good = state(client), revision(client)
+    teams.put_many([Team(1, ["b"], []), Team(2, ["a", "d"], [User(1, "a")]), Team(1, ["b", "c"], [])])
+    client.delete("teams/@index/mails:unique/s:b#")
+    assert ostraka("undo", "teams/", "--rev", good, "--yes")[0] == 0
+    assert state(client) == before
+
+
 def test_without_a_terminal_the_answer_is_no(run, monkeypatch):
     run("put", "key", "value")
     monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n"))

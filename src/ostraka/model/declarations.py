@@ -23,7 +23,11 @@ class DeclaredField(NamedTuple):
     annotation: Any
     types: Types
     default: Any = None  # None also if it has no constant default.
-    has_factory: bool = False
+    factory: Any = None  # The function that gives its default.
+
+    @property
+    def has_factory(self) -> bool:
+        return callable(self.factory)
 
 
 def is_model(kind: Any) -> bool:
@@ -64,7 +68,7 @@ def item_types(types: Types, of_keys: bool = False) -> Types:
         if arguments := [argument for argument in get_args(annotation) if argument is not ...]:
             items += [arguments[0 if of_keys else -1]] if issubclass(kind, Mapping) else arguments
         elif kind is Any or issubclass(kind, dict | list | tuple | set | frozenset):
-            items += _hints(kind).values() or [Any]  # A TypedDict and a named tuple have hints.
+            items += hints_of(kind).values() or [Any]  # A TypedDict and a named tuple have hints.
     return tuple(kind for item in items for kind in types_of(item)) or (Any,)
 
 
@@ -80,7 +84,8 @@ def records_in(types: Types) -> list[Any]:
 
 
 @lru_cache(maxsize=1024)
-def _hints(kind: Any) -> dict[str, Any]:
+def hints_of(kind: Any) -> dict[str, Any]:
+    """The annotations of a class, by name."""
     try:
         return get_type_hints(kind)
     except NameError:  # It names a class that is local to a function.
@@ -93,13 +98,13 @@ def _declared_fields(kind: Any) -> Iterator[tuple[str, DeclaredField]]:
             if not info.exclude:
                 default = None if info.is_required() or info.default_factory else info.default
                 types = types_of(info.annotation)
-                yield name, DeclaredField(name, info.annotation, types, default, bool(info.default_factory))
+                yield name, DeclaredField(name, info.annotation, types, default, info.default_factory)
         return
     details: dict[str, Any] = getattr(kind, "__dataclass_fields__", {})
-    if issubclass(kind, msgspec.Struct) and _hints(kind):
+    if issubclass(kind, msgspec.Struct) and hints_of(kind):
         details = {field.name: field for field in msgspec.structs.fields(kind)}
     for name in field_names(kind) or ():
-        detail, annotation = details.get(name), _hints(kind).get(name, Any)
+        detail, annotation = details.get(name), hints_of(kind).get(name, Any)
         default = getattr(detail, "default", None)
         is_missing = default is dataclasses.MISSING or default is msgspec.NODEFAULT or default is msgspec.UNSET
         field = DeclaredField(
@@ -107,7 +112,7 @@ def _declared_fields(kind: Any) -> Iterator[tuple[str, DeclaredField]]:
             annotation,
             types_of(annotation),
             None if is_missing else default,
-            has_factory=callable(getattr(detail, "default_factory", None)),
+            factory=getattr(detail, "default_factory", None),
         )
         yield name, field
 

@@ -328,7 +328,7 @@ def test_a_watch_that_loses_its_permission_has_a_line(world):
 def test_the_values_in_the_entries_of_an_index_are_cut_off(world):
     index = IndexSchema((KeyField("token"),), unique=False)
     entries = IndexEntries("users")
-    entry = entries.entry(index, b"1", b'{"token": "SECRET"}')
+    (entry,) = entries.entries(index, b"1", b'{"token": "SECRET"}')
     assert b"SECRET" in entry
     root = {"token": enable(world)}
     world.send("KV/Put", root, key=entry)

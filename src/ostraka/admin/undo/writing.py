@@ -18,7 +18,7 @@ from ostraka.admin.reporter import Reporter
 from ostraka.admin.undo.plan import Kind, Plan, PlannedWrite, kind_of
 from ostraka.client import AsyncClient, AsyncTransaction, Client, KeyValue
 from ostraka.client.access import wait_for
-from ostraka.client.collections.indexes import IndexEntries, Schema
+from ostraka.client.collections.indexes import IndexEntries, Schema, read_all
 from ostraka.client.collections.keys import lacks_field
 from ostraka.errors import AlreadyExists, Refused, TooLarge
 from ostraka.model import key_layouts
@@ -130,6 +130,7 @@ class _Collection:
         self._t: Final = t
         self._entries: Final = IndexEntries(name.decode())
         self._rows: Final = self._entries.row_prefix
+        self._needed: Final[dict[tuple[bytes, bytes], set[bytes]]] = {}  # The entries for a key and its row's JSON.
         # As while an index is built, an entry is deleted only if it belongs to the row.
         self._indexes: Final = [
             replace(index, state="building") for index in schema.indexes.values() if index.state != "dropping"
@@ -156,9 +157,11 @@ class _Collection:
     async def _owners(self, write: PlannedWrite) -> AsyncIterator[bytes]:
         for index in self._indexes:
             if index.unique and write.value is not None:
-                entry = self._entries.entry(index, write.key.removeprefix(self._rows), write.value)
-                if owner := await self.repair_entry(entry, [await self._t._value(entry)]):
-                    yield self._rows + owner
+                entries = sorted(self._entries.entries(index, write.key.removeprefix(self._rows), write.value))
+                await read_all(self._t, entries)
+                for entry in entries:
+                    if owner := await self.repair_entry(entry, [await self._t._value(entry)]):
+                        yield self._rows + owner
 
     async def _set(self, key: bytes, row: bytes | None) -> None:
         for index in self._indexes:
@@ -172,7 +175,9 @@ class _Collection:
         owner = None
         for key in filter(None, reversed(keys)):
             row = await self._t._value(self._rows + key)
-            if row is not None and entry in self._entries_of(key, row):
+            if row is not None and (key, row) not in self._needed:
+                self._needed[key, row] = set(self._entries_of(key, row))
+            if row is not None and entry in self._needed[key, row]:
                 owner = key
         if owner != await self._t._value(entry):
             self._t._set(entry, owner)
@@ -181,6 +186,6 @@ class _Collection:
     def _entries_of(self, key: bytes, row: bytes) -> Iterator[bytes]:
         for index in self._indexes:
             with suppress(ValueError):
-                yield self._entries.entry(index, key, row)
+                yield from self._entries.entries(index, key, row)
             if lacks_field(row, index.fields):
                 yield self._entries.marks_of(index) + key

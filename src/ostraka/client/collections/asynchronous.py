@@ -577,7 +577,8 @@ class AsyncCollection(Generic[Row]):
         if selected.index is None:
             return True
         index = await self._indexes.stored(selected.transaction, selected.index)
-        return self._indexes.entry(index, key.removeprefix(self._indexes.row_prefix), row) in selected.ranges
+        entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), row)
+        return any(entry in selected.ranges for entry in entries)
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -226,10 +226,10 @@ class BulkDelete(_Bulk):
         if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
             row = await self._indexes.complete_row(t, stored_key) or row
         try:
-            entry = self._indexes.entry(index, key, row)
+            entries = self._indexes.entries(index, key, row)
         except ValueError:  # A plain put has replaced the row, and left its entry.
             return False
-        return entry in self._ranges and self._is_certain(entry, row)
+        return any(entry in self._ranges and self._is_certain(entry, row) for entry in entries)
 
     def _is_certain(self, key: bytes, row: bytes) -> bool:
         """False if a row, or its entry, lies in the ranges only because of the encoding. Raises ZoneMismatch."""

@@ -9,15 +9,15 @@ Evidence: tests/client/collections/test_collections.py, tests/simulation/program
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import product
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client.collections.keys import KeyField, encode_key, key_as_text, lacks_field, values_of
+from ostraka.client.collections.keys import KeyField, encode_key, field_values, key_as_text, lacks_field
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
 from ostraka.client.collections.search_fields import Unsearchable
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
 SAMPLE_ROWS: Final = 10  # Rows with which a program compares the serializers of its class.
 STEP_BYTES: Final = 256 << 10  # Bytes after which such a transaction takes no further rows.
+MAX_ROW_ENTRIES: Final = 5000  # Entries of one row in one index. A transaction must be able to replace them all.
+MAX_ROW_ENTRY_BYTES: Final = 512 << 10  # Their total size.
+TXN_OPERATIONS: Final = 128  # Keys in one `Txn`: the default of --max-txn-ops.
 
 
 class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -44,6 +47,11 @@ class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def name(self) -> str:
         return ",".join(field.name for field in self.fields) + (":unique" if self.unique else "")
+
+    @property
+    def has_path(self) -> bool:
+        """True if each incomplete row has a mark, since all clients that know paths write them."""
+        return any(field.path for field in self.fields)
 
 
 class Schema(msgspec.Struct, forbid_unknown_fields=True):
@@ -98,34 +106,54 @@ class IndexEntries:
     async def changed_entries(
         self, t: Values, index: IndexSchema, key: bytes, row: bytes | None
     ) -> dict[bytes, bytes | None]:
-        old, new = None, None if row is None else self.entry(index, key, row)
+        """The writes that change a row's entries and its mark. Raises AlreadyExists or ValueError."""
+        old: set[bytes] = set()
+        new = set() if row is None else self.entries(index, key, row)
         if (before := await t._value(self.row_prefix + key)) is not None:
             with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
-                old = self.entry(index, key, before)
+                old = self.entries(index, key, before)
         writes: dict[bytes, bytes | None] = {}
         if (is_incomplete := lacks_field(row, index.fields)) or lacks_field(before, index.fields):
             writes[self.marks_of(index) + key] = key if is_incomplete else None
         if old == new:
             return writes
-        # In an incomplete unique index, the entry may belong to another row with the same values.
-        if old is not None and (index.state == "ready" or await t._value(old) == key):
-            writes[old] = None
-        if new is not None:
-            await self._require_unused(t, index, new, key)
-            writes[new] = key
+        removed, added = sorted(old - new), sorted(new - old)
+        if (len(removed) > 1 or len(added) > 1) and isinstance(t, AsyncTransaction):
+            await read_all(t, [*(() if index.state == "ready" else removed), *(added if index.unique else ())])
+        for entry in removed:
+            # In an incomplete unique index, the entry may belong to another row with the same values.
+            if index.state == "ready" or await t._value(entry) == key:
+                writes[entry] = None
+        for entry in added:
+            if index.unique:
+                await self._require_unused(t, index, entry, key)
+            writes[entry] = key
         return writes
 
-    def entry(self, index: IndexSchema, key: bytes, row: bytes) -> bytes:
-        """The key of a row's entry. Its value is the row's key. Raises ValueError if the row can't have one."""
+    def entries(self, index: IndexSchema, key: bytes, row: bytes) -> set[bytes]:
+        """The keys of a row's entries: one, or one for each distinct value in a list. Their value is the row's key.
+
+        Raises ValueError if the row can't be in the index.
+        """
+        prefix = self.prefix_of(index)
+        entries = set()
         try:
-            values = values_of(index.fields, msgspec.json.decode(row, type=dict))
-            encoded = encode_key(index.fields, values)
+            document = msgspec.json.decode(row, type=dict)
+            for values in product(*[field_values(field, document) for field in index.fields]):
+                suffix = b"" if index.unique and None not in values else key
+                entries.add(prefix + encode_key(index.fields, values) + suffix)
+            if len(entries) > 1 and (len(entries) > MAX_ROW_ENTRIES or _size(entries, key) > MAX_ROW_ENTRY_BYTES):
+                raise ValueError(
+                    f"it has {len(entries)} values for the index {index.name}, whose entries take "
+                    f"{_size(entries, key) >> 10} KiB, but the limits are {MAX_ROW_ENTRIES} and "
+                    f"{MAX_ROW_ENTRY_BYTES >> 10} KiB: store the items as the rows of another collection"
+                )
         except (ValueError, msgspec.DecodeError) as error:
             raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
-        return self.prefix_of(index) + encoded + (b"" if index.unique and None not in values else key)
+        return entries
 
     async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
-        if index.unique and (owner := await t._value(entry)) is not None and owner != key:
+        if (owner := await t._value(entry)) is not None and owner != key:
             fields = " and ".join(self._field_names.get(field.name, field.name) for field in index.fields)
             raise AlreadyExists(
                 f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}"
@@ -256,9 +284,13 @@ class Indexes(IndexEntries):
         keys = [self._schema_key, self._forms_key]
         for key, row in rows:
             keys.append(self.row_prefix + key)
-            with suppress(ValueError):  # `write_row` raises it.
-                keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
-        await t._load([key for key in keys if key not in t._pairs and key not in t._writes])
+            for index in self.declared:
+                if index.unique and row is not None:
+                    with suppress(ValueError):  # `write_row` raises it.
+                        keys += sorted(self.entries(index, key, row))
+        keys = [key for key in keys if key not in t._pairs and key not in t._writes]
+        for first in range(0, len(keys), TXN_OPERATIONS):
+            await t._load(keys[first : first + TXN_OPERATIONS])
 
     async def load_for_lookup(self, t: AsyncTransaction, entries: PairScan, count: int) -> None:
         """Fetch the first entries, their rows and the schema: with one request if the server maps ranges, or two."""
@@ -336,28 +368,41 @@ class Indexes(IndexEntries):
         progress = self._progress_key(index)
         rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))
         try:
-            await self._add_entries(t, index, rows)
+            count = await self._add_entries(t, index, rows)
         except (AlreadyExists, ValueError) as error:
             raise Refused(
                 f"the index {index.name} can't be built: {error}; correct this through a collection that does not "
                 "declare the index, or remove the index with drop_index()"
             ) from None
-        t._set(progress, None if is_complete else rows[-1].key)
+        is_complete = is_complete and count == len(rows)
+        t._set(progress, None if is_complete else rows[count - 1].key)
         if is_complete:
             await self._store(t, index.name, replace(index, state="ready"))
         return is_complete
 
-    async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> None:
-        keys = [row.key.removeprefix(self.row_prefix) for row in rows]
-        entries = []
-        for key, row in zip(keys, rows, strict=True):
-            completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
-            entries.append(self.entry(index, key, completed or row.value))
+    async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> int:
+        """Add the entries of the first rows, as many as fit one step. Returns the number of these rows."""
+        added: list[tuple[bytes, bytes]] = []
+        count = size = 0
+        for row in rows:
+            key, data = row.key.removeprefix(self.row_prefix), row.value
+            if lacks_field(data, index.fields):
+                data = await self.complete_row(t, row.key) or data
+                if index.has_path and lacks_field(data, index.fields):
+                    t._set(self.marks_of(index) + key, key)
+            entries = self.entries(index, key, data)
+            size += _size(entries, key)
+            if count and size > STEP_BYTES:
+                break
+            added += [(entry, key) for entry in sorted(entries)]
+            count += 1
         if index.unique:
-            await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
-        for entry, key in zip(entries, keys, strict=True):
-            await self._require_unused(t, index, entry, key)
+            await read_all(t, [entry for entry, _ in added])
+        for entry, key in added:
+            if index.unique:
+                await self._require_unused(t, index, entry, key)
             t._set(entry, key)
+        return count
 
     async def begin_drop(self, t: AsyncTransaction, name: str) -> None:
         """End the use and the updates of an index, if it exists."""
@@ -400,5 +445,24 @@ async def next_step(
     return pairs, True
 
 
+async def read_all(t: AsyncTransaction, keys: Sequence[bytes]) -> None:
+    """Read keys with few requests, for later calls of `_value`."""
+    keys = [key for key in dict.fromkeys(keys) if key not in t._pairs and key not in t._writes]
+    for first in range(0, len(keys), TXN_OPERATIONS):
+        some = keys[first : first + TXN_OPERATIONS]
+        t._pairs.update(zip(some, await t._get_all(some), strict=True))
+
+
+def _size(entries: set[bytes], key: bytes) -> int:
+    """The bytes of a row's entries, with their values."""
+    return sum(map(len, entries)) + len(entries) * len(key)
+
+
 def _signature(fields: Sequence[KeyField]) -> str:
-    return ", ".join(f"{field.name} ({field.kind})" for field in fields)
+    return ", ".join(f"{_path_as_text(field) if field.path else field.name} ({field.kind})" for field in fields)
+
+
+def _path_as_text(field: KeyField) -> str:
+    """Such as `lines[].sku`, or `labels["color"]` for an optional step."""
+    steps = ((f'["{step.name}"]' if step.optional else f".{step.name}") + "[]" * step.lists for step in field.path)
+    return "".join(steps).removeprefix(".")

@@ -32,25 +32,76 @@ _DURATION: Final = re.compile(r"(-?)P(?:(\d+)Y)?(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 
 
+class Step(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A step of a path, from a JSON object to one of its members."""
+
+    name: str
+    lists: int = 0  # The depth of the lists that the member has. The path continues in each item.
+    optional: bool = False  # The member may be absent, as in a dict. No class has a default for it.
+
+
 class KeyField(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """A field of a row's key, or of an index."""
 
-    name: str  # The field's name in JSON.
+    name: str  # The field's name in JSON. Those of a path are joined by dots.
     kind: Kind = "json"
-    default: Any = None  # The value for rows that lack this field.
+    default: Any = None  # The value for rows that lack this field. With a path, it is that of the last step.
+    path: tuple[Step, ...] = ()  # Only for a nested field or a list. Clients that don't know it refuse the schema.
+
+    @property
+    def is_multi(self) -> bool:
+        """True if a row can have any number of values."""
+        return any(step.lists for step in self.path)
 
 
 def values_of(fields: Sequence[KeyField], document: Mapping[str, Any]) -> list[Any]:
-    """The values of these fields in a row's JSON."""
+    """The values of these fields, which have no paths, in a row's JSON."""
     return [document.get(field.name, field.default) for field in fields]
 
 
+def field_values(field: KeyField, document: Mapping[str, Any]) -> list[Any]:
+    """All values of a field in a row's JSON: one, unless it `is_multi`. Raises ValueError if the path does not fit."""
+    return _follow(field, document)[0] if field.path else [document.get(field.name, field.default)]
+
+
+def _follow(field: KeyField, document: Mapping[str, Any]) -> tuple[list[Any], bool]:
+    """The values at the end of a path, and True if a member is missing for which a class may have a default."""
+    values: list[Any] = [document]
+    is_incomplete = False
+    for depth, step in enumerate(field.path, 1):
+        default = field.default if depth == len(field.path) else None
+        parents, values = values, []
+        for parent in parents:
+            if isinstance(parent, dict):
+                is_incomplete |= not step.optional and step.name not in parent
+                values.append(parent.get(step.name, default))
+            elif parent is None or (step.optional and not isinstance(parent, list)):
+                values.append(None)
+            else:
+                raise ValueError(f"to reach {field.name}, the parent of {step.name} must be an object or None")
+        for _ in range(step.lists):
+            if not all(value is None or isinstance(value, list) for value in values):
+                raise ValueError(f"to reach the values of {field.name}, {step.name} must be a list or None")
+            values = [item for value in values for item in value or ()]
+    return values, is_incomplete
+
+
 def lacks_field(row: bytes | None, fields: Sequence[KeyField]) -> bool:
-    """True if this is a JSON object without one of these fields."""
+    """True if this is a JSON object without one of these fields, or without a part of its path."""
+    if row is None:
+        return False
     try:
-        return row is not None and not _decode_object(row).keys() >= {field.name for field in fields}
+        members = _decode_object(row)
     except (ValueError, msgspec.DecodeError):
         return False
+    for field in fields:
+        if field.path:
+            with suppress(ValueError, msgspec.DecodeError):
+                if _follow(field, msgspec.json.decode(row))[1]:
+                    return True
+        elif field.name not in members:
+            return True
+    return False
 
 
 def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:

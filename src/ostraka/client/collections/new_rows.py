@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from ostraka.api import etcd
 from ostraka.client import outside_writes
-from ostraka.client.collections.indexes import CheckedSchema, Indexes
+from ostraka.client.collections.indexes import TXN_OPERATIONS, CheckedSchema, Indexes
 from ostraka.errors import Conflict, OutcomeUnknown, Refused
 
 if TYPE_CHECKING:
@@ -76,6 +76,8 @@ class NewRows:
         try:
             writes = await self._indexes.writes_of(assumptions, checked.schema, key, row)
         except ValueError:  # The index that refuses this row may be gone.
+            return False
+        if len(writes) > TXN_OPERATIONS:  # A long list. Only a transaction has no such limit.
             return False
         sessions: list[int] = []
 

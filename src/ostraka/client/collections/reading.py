@@ -154,10 +154,11 @@ class RowReader(Generic[Row]):
                 encoded = key.removeprefix(self._indexes.row_prefix)
                 with suppress(ValueError):  # A plain put has replaced the row.
                     if key in repairs:
-                        right_entry = self._indexes.entry(stored, encoded, repairs[key][data])
+                        right = self._indexes.entries(stored, encoded, repairs[key][data])
                     else:  # It has None, or does not fit the class. A field that it lacks has the declared default.
-                        right_entry = self._indexes.entry(index, encoded, data)
-                    if (self._indexes.entry(stored, encoded, data) in ranges) != ranges.selects(right_entry):
+                        right = self._indexes.entries(index, encoded, data)
+                    is_found = any(entry in ranges for entry in self._indexes.entries(stored, encoded, data))
+                    if is_found != any(map(ranges.selects, right)):
                         misplaced.append(key)
             if misplaced and (self._own is None or not repairs.keys() >= set(misplaced)):
                 raise Refused(
@@ -175,6 +176,8 @@ class RowReader(Generic[Row]):
         if stored.fields != index.fields or any(field.may_be_computed for field in fields):
             searches.append(_Search(self._indexes.marks_of(index), None, may_write=True))
         for position, field in enumerate(fields):
+            if field.stored.path:  # Its marks lead to all incomplete rows.
+                continue
             if stored.fields[position].default is None and field.has_default and not field.is_optional:
                 # In the program's transaction, writes can fail its commit. So for a later field, it stores only
                 # the defaults that decide the result.
@@ -204,7 +207,10 @@ class RowReader(Generic[Row]):
             else:
                 repairs = {}
             if search.null_position is None:  # A mark is removed even if its row stays as it is.
-                repairs = {key: repairs.get(key, {}) for key in keys}
+                # But only its mark leads to a row without a list, so it stays until a class can read the row.
+                kept = {row.key for row in rows if index.has_path and not self._fits(row)}
+                repairs = {key: repairs.get(key, {}) for key in keys if key not in kept}
+                has_unfit_rows |= bool(kept)
             has_unfit_rows |= any(row.key not in repairs and lacks_field(row.value, null_field) for row in rows)
             has_own_writes |= any(key in t._writes for key in keys)
             entries += len(keys)
@@ -218,6 +224,13 @@ class RowReader(Generic[Row]):
             if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
                 self._indexes.unrepairable.clear()
             self._indexes.unrepairable[search] = Unrepairable(entries, t._snapshot)
+        return True
+
+    def _fits(self, row: _StoredRow) -> bool:
+        try:
+            self._type.read(row.key, row.value)
+        except ValueError:
+            return False
         return True
 
     async def _repairs(self, t: AsyncTransaction, rows: Sequence[_StoredRow]) -> _Repairs:

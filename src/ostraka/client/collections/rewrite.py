@@ -80,7 +80,7 @@ class Rewrite(Generic[Row]):
         if progress.done:
             return progress
         indexed = (await self._indexes.schema(t)).indexed
-        if needed := self._removed.intersection(field.name for field in indexed):
+        if needed := self._removed.intersection(field.path[0].name if field.path else field.name for field in indexed):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix
         pairs, is_last = await next_step(t, prefix, prefix + progress.after.encode(), count)

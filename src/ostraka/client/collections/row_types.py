@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 import msgspec.inspect
 
-from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
+from ostraka.client.collections.keys import KeyField, encode_key, field_values, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField, Unsearchable
 from ostraka.client.collections.validation import Update
 from ostraka.client.typed_json import Codec
@@ -21,6 +21,8 @@ from ostraka.client.typed_json.rules import ValueRule, dicts_for_records, is_exa
 from ostraka.client.typed_json.tables import load_columns
 from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
+
+MAX_CACHED_FIELDS: Final = 1000  # A class that has described more fields and paths forgets them all.
 
 Row = TypeVar("Row")
 
@@ -50,25 +52,46 @@ class RowType(Generic[Row]):
                 )
         self.row_class: Final = row_class
         self._fields: Final = fields_of(row_class) or {}
-        searched = {
-            name: SearchField(row_class, name)
-            for names_of_index in (key, *indexes)
-            for name in as_tuple(names_of_index)
-        }
+        self._search_fields: Final[dict[str, SearchField]] = {}
+        searched = {name: self.field(name) for names_of_index in (key, *indexes) for name in as_tuple(names_of_index)}
+        for name, field in searched.items():
+            field.require_indexable()
+            if field.stored.path and name in as_tuple(key):
+                raise ValueError(f"the key can't be a list or a nested field, as {name} is: give it its own field")
+        for names in map(as_tuple, indexes):
+            if len(lists := [name for name in names if searched[name].is_multi]) > 1:
+                raise ValueError(f"an index can have only one field in a list: give {' and '.join(lists)} one each")
         self.searched: Final = {field.stored.name: field for field in searched.values()}  # By their names in JSON.
         self._defaulted: Final = [
             field.stored
             for field in searched.values()
-            if field.has_default or field.is_optional or field.may_be_computed
+            if field.has_default or field.is_optional or field.may_be_computed or field.stored.path
         ]
         self.key: Final = self.key_fields(key)
         self.key_names: Final = as_tuple(key)
         self._codec: Final = Codec(row_class)
         self._refuses_outdated: Final = not is_exact(values) and self._codec.may_change_fields
 
+    def field(self, name: str) -> SearchField:
+        """Any field or dotted path of the class, with or without an index. Raises ValueError."""
+        if name not in self._search_fields:
+            if len(self._search_fields) >= MAX_CACHED_FIELDS:  # The keys of a dict may come from a request.
+                self._search_fields.clear()
+            self._search_fields[name] = SearchField(self.row_class, name)
+        return self._search_fields[name]
+
     def stored_names(self, names: Names) -> tuple[str, ...]:
         """The names of fields in JSON. The class need not have them any longer."""
-        return tuple(self._fields[name].stored_name if name in self._fields else name for name in as_tuple(names))
+        fields = self._fields
+        return tuple(
+            fields[name].stored_name if name in fields else self._stored_path(name) for name in as_tuple(names)
+        )
+
+    def _stored_path(self, name: str) -> str:
+        try:
+            return self.field(name).stored.name
+        except ValueError:
+            return name
 
     def key_fields(self, names: Names) -> tuple[KeyField, ...]:
         """Describe the fields of the key, or of a declared index."""
@@ -148,12 +171,19 @@ class RowType(Generic[Row]):
         """
         with self._naming(key):
             document = msgspec.json.decode(data, type=dict)
-            missing = [field for field in indexed if field.name in self.searched and field.name not in document]
+            declared = [field for field in indexed if field.name in self.searched]
+            missing = [field for field in declared if not field.path and field.name not in document]
             seen = self.with_defaults(data, indexed)
             row = self._codec.decode(seen)
             own = node_of(row).json if missing else {}
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
-            if (completed := self._codec.completed(seen, computed)) == seen and not computed:
+            # A path is always completed, even with constant defaults: no stored default could stand for a parent.
+            paths = [
+                [step.name for step in field.path] for field in declared if field.path and lacks_field(data, [field])
+            ]
+            if (
+                completed := self._codec.completed(seen, [*paths, *([name] for name in computed)])
+            ) == seen and not computed:
                 return row, data
             return self._codec.decode(completed), completed
 
@@ -166,13 +196,15 @@ class RowType(Generic[Row]):
         """
         names = {field.stored_name: attribute for attribute, field in self._fields.items()}
         try:
-            field = self.searched.get(name) or SearchField(self.row_class, names[name])
-        except (KeyError, TypeError, ValueError):  # Only other programs have this field.
+            field = self.searched.get(name) or self.field(names.get(name, name))
+        except (TypeError, ValueError):  # Only other programs have this field.
             return True
         is_key, has_field, has_other_form = any(field.name == name for field in self.key), False, False
+        written = msgspec.structs.replace(field.stored, default=None)
         for data, is_validated in rows:
             with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
-                if (stored := msgspec.json.decode(data, type=dict).get(name)) is not None:
+                values = field_values(written, msgspec.json.decode(data, type=dict))
+                if (stored := next((value for value in values if value is not None), None)) is not None:
                     if field.needs_other_fields(stored, partial(self._codec.decode, data)):
                         raise Unsearchable(
                             f"a lookup by {name} would miss rows, since its serializer needs other fields of the row: "
@@ -181,7 +213,8 @@ class RowType(Generic[Row]):
                     if field.can_find(stored, is_validated):
                         return True
                     has_field = True
-                    if _is_same(field.stored, stored, node_of(self._codec.decode(data)).json.get(name)):
+                    own = field_values(written, node_of(self._codec.decode(data)).json)
+                    if any(_is_same(field.stored, stored, value) for value in own):
                         return True  # Only a validator can parse it.
                     has_other_form = True
         if not has_field:
@@ -197,7 +230,11 @@ class RowType(Generic[Row]):
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""
         for field in indexed:
-            if field.name in self.searched and field.default != self.searched[field.name].stored.default:
+            if (
+                not field.path
+                and field.name in self.searched
+                and field.default != self.searched[field.name].stored.default
+            ):
                 with suppress(ValueError, msgspec.DecodeError):  # The former default no longer fits the field.
                     changed = msgspec.json.encode({field.name: field.default} | msgspec.json.decode(data, type=dict))
                     self._codec.decode(changed)

@@ -18,7 +18,8 @@ from uuid import UUID
 
 import msgspec
 
-from ostraka.client.collections.keys import KeyField, Kind, encode_key, in_order, json_type, seconds_of
+from ostraka.client.collections.keys import KeyField, Kind, encode_key, field_values, in_order, json_type, seconds_of
+from ostraka.client.collections.paths import Part, parts_of
 from ostraka.client.typed_json.frozen_dates import real_class, real_value
 from ostraka.client.typed_json.hooks import hooks_of
 from ostraka.errors import Refused
@@ -26,6 +27,7 @@ from ostraka.model.declarations import classes_of, fields_of, is_model
 from ostraka.model.shapes import SCALARS, get_field
 
 _NUMBERS: Final = (int, float, Decimal)
+_CONTAINERS: Final = (tuple, list, set, frozenset, dict)
 _PYDANTIC_CLASSES: Final = {
     **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), real_class(datetime)),
     **dict.fromkeys(("PastDate", "FutureDate"), real_class(date)),
@@ -53,31 +55,52 @@ class Unsearchable(Refused):
 
 
 class SearchField:
-    """A field of the key or of an index. Raises ValueError if the class has no such field, or it is not suitable."""
+    """A field or dotted path by which rows are selected. Raises ValueError if the class has none with this name.
+
+    In a list, it stands for each item: search values and bounds are single items.
+    """
 
     def __init__(self, row_class: Any, name: str) -> None:
-        fields = fields_of(row_class) or {}
-        if name not in fields:
-            raise ValueError(f"{row_class.__name__} has no field {name!r}, only {', '.join(fields)}")
-        declared = fields[name]
-        classes = [_PYDANTIC_CLASSES.get(cls.__name__, real_class(cls)) for cls in classes_of(declared.types)]
+        parts = parts_of(row_class, name)
+        classes = [_PYDANTIC_CLASSES.get(cls.__name__, real_class(cls)) for cls in classes_of(parts[-1].types)]
         self._row_class: Final = row_class
-        self._is_model: Final = is_model(row_class)
+        # The last record on the path serializes the values. They are in its field, or in its dicts and lists.
+        self._inner: Final = parts[max(depth for depth, part in enumerate(parts) if part.records) :]
+        self._record, declared = next(iter(self._inner[0].records.items()))
+        self._is_model: Final = is_model(self._record)
         self.name: Final = name
         self._classes: Final[list[Any]] = [cls for cls in classes if cls is not NoneType]
         self._enums: Final[list[Any]] = [cls for cls in classes if isinstance(cls, EnumType)]
-        if all(cls in (tuple, list, set, frozenset, dict) for cls in classes):
-            raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
-        default = None if declared.default is None else self._serialized(declared.default)
-        self.stored: Final = KeyField(declared.stored_name, _kind_of(declared.annotation), default)
+        default = None
+        if declared.default is not None and len(self._inner) == 1 and not parts[-1].is_shared:
+            default = self._serialized_field(declared.default)
+        if len(parts) == 1 and not parts[0].lists:
+            self.stored = KeyField(declared.stored_name, _kind_of(declared.annotation), default)
+        else:
+            path = tuple(part.step for part in parts)
+            default = msgspec.json.decode(msgspec.json.encode(default))  # As the stored schema has it.
+            self.stored = KeyField(".".join(step.name for step in path), _common_kind(parts[-1].types), default, path)
+        self.is_multi: Final = self.stored.is_multi
         self.number_of: Final = next(filter(None, (_NUMBERS_IN_TEXT.get(cls.__name__) for cls in classes)), None)
         self.has_default: Final = declared.has_factory or default is not None
-        self.is_optional: Final = NoneType in classes or Any in classes
+        self.is_optional: Final = NoneType in classes or Any in classes or (len(parts) > 1 and _may_end_early(parts))
         # For a row that lacks this field, the class may compute another value than the default.
-        self.may_be_computed: Final = declared.has_factory or _has_hooks(row_class, name)
+        self.may_be_computed: Final = any(_may_be_computed(part, self.stored, part is parts[-1]) for part in parts)
         # Even a required field can be None, through another version of the class. But if the class computes it, null
         # in an entry stands for a value that no reader has stored yet.
         self.null_means_none: Final = self.is_optional or not self.may_be_computed
+
+    def require_indexable(self) -> None:
+        """Raise ValueError if a key or index can't have this field."""
+        if all(cls in _CONTAINERS for cls in self._classes) and self._classes:
+            raise ValueError(
+                f'{self.name} has several values: name a key of a dict as "{self.name}.a", or give each value its own '
+                'field, and name them as ("a", "b")'
+            )
+        if self.stored.path and all(fields_of(cls) and not is_model(cls) for cls in self._classes):
+            raise ValueError(f'{self.name} has whole records: name one of their fields, as in "{self.name}.a"')
+        if self.stored.path and re.search("[/,]|:unique$", self.stored.name):  # The name is a part of each entry.
+            raise ValueError(f"the name of an index can't have a slash or a comma, or end with :unique: {self.name!r}")
 
     def encode(self, value: Any) -> bytes:
         """A search value as a part of a key. Raises ValueError."""
@@ -157,25 +180,47 @@ class SearchField:
         for kind in self._classes:
             with suppress(TypeError, ValueError, ArithmeticError, msgspec.ValidationError):
                 return _converted(value, kind)
-        if self._is_model:
+        field, *keys = self._inner
+        if self._is_model and not keys and not field.lists:
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
-                row = _partial_model(self._row_class, {})
-                self._row_class.__pydantic_validator__.validate_assignment(row, self.name, value)
-                if self._serialized(typed := get_field(row, self.name)) == _plain(value):
+                row = _partial_model(self._record, {})
+                self._record.__pydantic_validator__.validate_assignment(row, field.name, value)
+                if self._serialized(typed := get_field(row, field.name)) == _plain(value):
                     return typed
         raise ValueError("it has another type")
 
     def _serialized(self, value: Any) -> Any:
         """The JSON value that a row with this value has."""
-        if self._is_model and self.name in (fields := self._dumped_alone(value) or {}):
-            return fields[self.name]
+        if not self._is_model:
+            return _plain(value)
+        if not self.stored.path:
+            return self._serialized_field(value)
+        inner = KeyField(self.name, path=tuple(part.step for part in self._inner))
+        return next(
+            iter(field_values(inner, {self._inner[0].name: self._serialized_field(self._wrapped(value))})), None
+        )
+
+    def _wrapped(self, value: Any) -> Any:
+        """The value of the record's field that has only this value in its dicts and lists."""
+        for part in reversed(self._inner):
+            for cls in reversed(part.lists):
+                value = cls([value])
+            if not part.records:
+                value = {part.name: value}
+        return value
+
+    def _serialized_field(self, value: Any) -> Any:
+        """The JSON for a whole value of the record's field."""
+        if self._is_model and (name := self._inner[0].name) in (fields := self._dumped_alone(value) or {}):
+            return fields[name]
         return _plain(value)
 
     def _dumped_alone(self, value: Any) -> dict[str, Any] | None:
         """The JSON of a model that has only this field. None: a serializer fails, as if it needs other fields."""
-        row = _partial_model(self._row_class, {self.name: value})
+        name = self._inner[0].name
+        row = _partial_model(self._record, {name: value})
         try:
-            document = row.model_dump_json(include={self.name}, by_alias=False, round_trip=True, warnings=False)
+            document = row.model_dump_json(include={name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:
             return None
         return msgspec.json.decode(document, type=dict)
@@ -185,8 +230,12 @@ class SearchField:
         if not self._is_model:
             return False
         with suppress(ValueError):
-            if self._dumped_alone(self._typed(stored)) is not None:
+            if self._dumped_alone(self._wrapped(self._typed(stored))) is not None:
                 return False  # The usual case runs no validators.
+            if self.stored.path:
+                return True
+        if self.stored.path:
+            return False
         with suppress(ValueError):
             value = get_field(read(), self.name)
             return self._dumped_alone(value) is None and self.encode_as_given(value) != self.encode_as_given(stored)
@@ -237,6 +286,30 @@ def _as_text(value: Any) -> str:
     return str(value)
 
 
+def _may_end_early(parts: list[Part]) -> bool:
+    """True if a path gives None because a parent is None, or a key is absent. Before a list, that gives no value."""
+    may_end = False
+    for part in parts:
+        may_end = not part.lists and (may_end or part.step.optional or part.is_shared)
+        may_end |= NoneType in part.types
+    return may_end
+
+
+def _may_be_computed(part: Part, stored: KeyField, is_last: bool) -> bool:
+    """True if a row that lacks this part may be read with other values than `stored` gives it."""
+    for record, field in part.records.items():
+        if _has_hooks(record, part.name):
+            return True
+        if not stored.path:
+            return field.has_factory
+        is_stored = is_last and not part.is_shared
+        if field.has_factory and field.factory not in _CONTAINERS:  # An empty container has no values.
+            return True
+        if not is_stored and field.default not in (None, (), [], {}):
+            return True
+    return False
+
+
 def _has_hooks(row_class: Any, name: str) -> bool:
     return bool(hooks_of(row_class)) or (
         is_model(row_class)
@@ -254,5 +327,9 @@ def _kind_of(annotation: Any) -> Kind:
         return "time"
     if annotation in _NUMBERS:
         return "number"
-    kinds = {_kind_of(arg) for arg in get_args(annotation) if arg is not NoneType}
+    return _common_kind(get_args(annotation))
+
+
+def _common_kind(annotations: tuple[Any, ...]) -> Kind:
+    kinds = {_kind_of(annotation) for annotation in annotations if annotation is not NoneType}
     return kinds.pop() if len(kinds) == 1 else "json"

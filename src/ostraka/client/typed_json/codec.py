@@ -359,11 +359,11 @@ class Codec:
                 return type(self)(kind).decode(data)
         return part.value
 
-    def completed(self, data: bytes, also: Collection[str] = ()) -> bytes:
+    def completed(self, data: bytes, also: Collection[list[str]] = ()) -> bytes:
         """This JSON with the missing fields whose defaults vary, such as `default_factory=uuid4`. Raises ValueError.
 
         The caller must store the result if it differs, or else the next read gives other values.
-        `also`: the stored names of additional fields to add.
+        `also`: paths of stored names, without the positions in lists. All missing fields on them are added, too.
         """
         decoded = self.read(data)
         if not (decoded.may_vary or also):
@@ -375,11 +375,13 @@ class Codec:
             for name, field in record.fields.items()
             if field.stored_name not in record.json
         ]
-        own, is_changed = node_of(stored.value), False
+        own, is_changed = node_of(stored.value, deep=bool(also)), False
         paths = [difference.path for difference in differences(stored.value, self.decode(data), self.types)]
         varying = {path[:length] for path in paths for length in range(len(path) + 1)}
         for record, field, path in missing:
-            is_needed = path in varying or (record is stored and field.stored_name in also)
+            slots = [node.slot for node in stored.along(path[:-1]) if node.slot and isinstance(node.slot, str)]
+            names = [*slots, field.stored_name]
+            is_needed = path in varying or any(wanted[: len(names)] == names for wanted in also)
             if (part := own.at(path)) is not None and (is_needed or _may_vary(field, part)):
                 record.json[field.stored_name], is_changed = part.json, True
         return self._corrected(stored.value, stored.json) if is_changed else data

@@ -80,11 +80,14 @@ class Node:
                 yield from part.records((*path, step))
 
 
-def node_of(value: Any) -> Node:
-    """A value with its own JSON. The JSON has all fields, because a default may change."""
+def node_of(value: Any, deep: bool = False) -> Node:
+    """A value with its own JSON. The JSON has all fields, because a default may change.
+
+    `deep`: also the defaults of nested dataclasses that were decoded without them. This is slower.
+    """
     root = Node(value, msgspec.json.decode(plain.encode(value)))
     # Besides `omit_defaults`, msgspec omits the defaults of a dataclass that it has decoded without them.
-    for _, record in root.records() if may_omit_defaults(value) else [((), root)]:
+    for _, record in root.records() if deep or may_omit_defaults(value) else [((), root)]:
         for name, field in record.fields.items() if not is_model(type(record.value)) else ():
             part = getattr(record.value, name, msgspec.UNSET)
             if field.stored_name not in record.json and part is not msgspec.UNSET:

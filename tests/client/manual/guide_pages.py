@@ -6,6 +6,7 @@ PAGES = (
     "README.md",
     "docs/use/client.md",
     "docs/use/collections.md",
+    "docs/use/follow.md",
     "docs/start/consistency.md",
     "docs/start/distributed_transactions.md",
     "docs/use/reads.md",

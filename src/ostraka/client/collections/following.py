@@ -129,6 +129,7 @@ class AsyncFollower(Generic[Row]):
                 if (item := await self._step()) is not None:
                     return item
             except OstrakaError as error:
+                await self._end_watch()
                 if not (self._latest and is_temporary(error)) or self._client._calls.endpoints.closed:
                     raise
                 log.warning("the follower of %s keeps retrying: %s", self._name, error)
@@ -148,7 +149,7 @@ class AsyncFollower(Generic[Row]):
         calls, at = self._client._calls, self._at
         await self._reader._indexes.schema(await self._reader.transaction())  # It refuses another key.
         header = (await calls.unary(RANGE, etcd.RangeRequest(key=self._prefix), writes=False)).header
-        database = crc32(f"{header.cluster_id} {calls.metadata if calls.is_sharded else ''}".encode())
+        database = crc32(f"{header.cluster_id} {calls._keyspace if calls.is_sharded else ''}".encode())
         is_valid = at.database == database and 0 < at.revision <= header.revision
         if is_valid and at.newest_key:
             with suppress(Compacted):  # The watch will tell if that matters.
@@ -183,41 +184,45 @@ class AsyncFollower(Generic[Row]):
     async def _next_changes(self, watch: AsyncWatch[Event | Bookmark]) -> RowBatch[Row] | None:
         at = self._at
         try:
-            if not self._events and watch.revision <= at.revision:
-                self._keep(await self._wait_for(watch))
-            while watch._has_items and (len(self._events) < BATCH_ROWS or watch.revision < self._events[-1].revision):
-                self._keep(watch.pop())
-        except EventsLost as lost:
-            if lost.last > max(watch.revision, at.revision):  # A reconnected watch begins before its last bookmark.
+            if not self._events:
+                item = await self._wait_for(watch)
+                await watch._decode_ahead()
+                while item is not None:
+                    if isinstance(item, Event):
+                        self._events.append(item)
+                    is_full = len(self._events) >= BATCH_ROWS and watch.revision >= self._events[-1].revision
+                    item = None if is_full else watch.pop()
+        except EventsLost:
+            if watch._streams == 1:
                 log.warning("the follower of %s begins again, since its next changes are compacted", self._name)
                 self._at = _Position(at.collection)
-                await self._end_watch()
+        if watch._streams > 1 or not self._at.revision:
+            # A reconnected watch may have reached another history. It also ignores requested bookmarks, so it may
+            # report a loss that lies before the position.
+            await self._end_watch()
             return None
-        if self._closed or watch.revision <= at.revision:
+        if watch.revision <= at.revision:
             return None
         pairs = [event.kv for event in self._events if at.copied is None or event.key <= self._prefix + at.copied]
         batch = await self._advance(pairs, watch.revision, at.copied)
         self._events = []
         return batch if pairs or batch.is_complete else None
 
-    def _keep(self, item: Event | Bookmark | None) -> None:
-        if isinstance(item, Event):
-            self._events.append(item)
-
-    async def _wait_for(self, watch: AsyncWatch[Event | Bookmark]) -> Event | Bookmark:
-        """The next item. Meanwhile it requests bookmarks, again and again, since a lost connection loses a request."""
+    async def _wait_for(self, watch: AsyncWatch[Event | Bookmark]) -> Event | Bookmark | None:
+        """The next item; None if the watch was closed or reconnected. Meanwhile it requests bookmarks."""
 
         async def request_bookmarks() -> None:
-            while True:
+            while watch._streams == 1:
                 await clocks.sleep(PROGRESS_INTERVAL)
                 await watch.request_progress()
+            await watch.close()  # A database that lacks the position would not even send a bookmark.
 
         await watch
         if self._at.copied is not None:
             await watch.request_progress()
         requests = asyncio.create_task(request_bookmarks())
         try:
-            return await anext(watch)
+            return await anext(watch, None)
         finally:
             requests.cancel()
 

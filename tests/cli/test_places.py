@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import ostraka
+from ostraka.admin import save_backup
 from ostraka.cli.serve.command import configure
 from ostraka.errors import ConfigurationError
 
@@ -49,6 +50,14 @@ def served(*flags, **settings):
 def test_a_misspelt_variable_stops_the_start(variable, intended):
     with pytest.raises(ConfigurationError, match=f"{variable} is no setting.* name it {intended}"):
         config_of(**{variable: "data"})
+
+
+@pytest.mark.parametrize("variable", ["OSTRAKA_CONFIG", "OSTRAKA_CONF", "OSTRAKA_CONFIG_PATH"])
+def test_a_short_name_for_the_settings_file_begins_no_open_database(variable):
+    with pytest.raises(ConfigurationError, match="name it OSTRAKA_CONFIG_FILE"):
+        configure([], {variable: "ostraka.yaml"})
+    assert config_of(**{variable: "ostraka.yaml"}) == config_of()
+    assert configure([], {variable.replace("OSTRAKA", "ETCD"): "ostraka.yaml"})[0] == configure([], {})[0]
 
 
 def test_a_misspelt_variable_does_no_harm_beside_the_right_setting():
@@ -127,3 +136,10 @@ def test_data_at_a_place_with_blanks_is_not_left_behind():
     with pytest.raises(ConfigurationError, match="remove the blanks"):
         config_of(OSTRAKA_DATA_DIR="data ")
     assert served(OSTRAKA_DATA_DIR="data") == b"value"
+
+
+@pytest.mark.parametrize("text", [" /saved", "saved ", "saved\r", "saved\u200b", "~/saved"])
+def test_no_backup_is_saved_to_a_place_with_blanks_or_a_tilde(text):
+    with ostraka.blocking.Node(data_dir="data") as node, pytest.raises(ConfigurationError, match=r"blanks|a shell"):
+        save_backup(node.client(), text)
+    assert [path.name for path in Path().iterdir()] == ["data"]

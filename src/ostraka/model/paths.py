@@ -32,6 +32,15 @@ def without_blanks(text: str) -> str:
     return re.sub(r"^[\s\u200b\ufeff]+|[\s\u200b\ufeff]+$", "", text)
 
 
+def spelling_doubt(text: str, source: str) -> str:
+    """The reason why a path does not lead where it seems to, with the remedy; "" if there is none."""
+    if text != without_blanks(text):
+        return f"{source} is {text!r}: remove the blanks around it"
+    if text.startswith("~"):
+        return f"{source} is {text!r}, and only a shell knows ~: give the whole path"
+    return ""
+
+
 def is_url(given: str) -> bool:
     return _URL.match(given) is not None
 

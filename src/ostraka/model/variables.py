@@ -16,6 +16,8 @@ def intended_name(name: str, known: Iterable[str], similarity: float = MIN_SIMIL
     """The known name that this one resembles most; "" if it resembles none. All are without their common prefix."""
     if re.search(_OF_SERVICE, name):
         return ""
+    if similarity < 1 and _letters(name) in ("conf", "config", "configpath"):  # The usual names in other programs.
+        name = "config-file"
     import difflib  # Most processes have no unknown variable.
 
     by_letters = {_letters(candidate): candidate for candidate in known}

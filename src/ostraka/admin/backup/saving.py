@@ -50,10 +50,11 @@ from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bucket_creation import LIST
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
-from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
 from ostraka.mirror.clusters import Side, settings_of
 from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.paths import spelling_doubt
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
 
@@ -67,9 +68,11 @@ def save_backup(client: Client, location: str | Path, *, reporter: Reporter = LO
     """Save the client's cluster to a directory or `s3://BUCKET/PREFIX` that has no backup yet. It needs the role root.
 
     If sharded keyspaces or buckets fail, the rest is still saved: see `Backup.missing`. Raises NotExecuted if no backup
-    was saved, or OutcomeUnknown.
+    was saved, ConfigurationError for a wrong location, or OutcomeUnknown.
     """
     storage, prefix = location_of(str(location)), f"ostraka-{secrets.token_hex(8)}-"
+    if doubt := spelling_doubt(str(location), "the location"):
+        raise ConfigurationError(f"{doubt}; no backup was saved")
 
     def file_name(part: Part, revision: int) -> str:
         return f"{prefix}{part.name}.{'jsonl' if part.kind == 'bucket' else 'db'}"

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from ostraka.cli.serve.settings import PLACES, Setting
 from ostraka.errors import ConfigurationError
-from ostraka.model.paths import CONFIG_DIR, without_blanks
+from ostraka.model.paths import CONFIG_DIR, spelling_doubt, without_blanks
 from ostraka.server.process.config import ServerConfig
 
 _DEFAULT_DIRECTORY: Final = r"[^/\\]+\.(etcd|ostraka)"  # Files for etcd often repeat its default.
@@ -56,12 +56,10 @@ def has_data(config: ServerConfig, directory: Path) -> bool:
 def _doubt(setting: Setting) -> str:
     """The reason why this setting may not lead to the intended place, with the remedy; "" if there is none."""
     text, source = setting.text, setting.source
-    if text != without_blanks(text):
-        return f"{source} is {text!r}: remove the blanks around it"
+    if doubt := spelling_doubt(text, source):
+        return doubt
     if setting.overridden:
         return _conflict(setting, setting.overridden[0])
-    if text.startswith("~"):
-        return f"{source} is {text!r}, and only a shell knows ~: give the whole path"
     is_relative = "://" not in text and not os.path.isabs(text)
     if setting.is_in_file and is_relative and not re.fullmatch(_DEFAULT_DIRECTORY, text):
         return f"{source} is {text!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"

@@ -35,6 +35,7 @@ def keys(at):
     at.run(f"put {at.name} second")
     at.run(f"ls {at.name}", at.name)
     at.run(f"export {at.name}", "second")
+    at.run(f"rows --prefix {at.name}")
     at.run(f"del {at.name}", "1")
     at.run("import", stdin=json.dumps({"key": at.name, "value": "third"}))
     at.run(f"get {at.name}", "third")

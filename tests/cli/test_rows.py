@@ -14,6 +14,7 @@ from ostraka.cli.__main__ import main
 from ostraka.cli.commands.data import rows as command
 from ostraka.client import Client, unique
 from ostraka.client.connections.calls import Calls
+from tests.conftest import CONSENSUS
 
 NOON = datetime(2026, 3, 1, 12, tzinfo=ZoneInfo("Europe/Athens"))
 
@@ -51,6 +52,8 @@ def keyspace():
 def client(run, node, keyspace, monkeypatch):
     monkeypatch.setattr(command, "PAGE", 3)
     if keyspace != "default":
+        if CONSENSUS == "pbft":
+            pytest.skip("PBFT clusters have no sharded keyspaces")
         assert run("keyspace", "create", keyspace, "--sharded", "--split", "orders/@r")[0] == 0
     with Client(node, keyspace=keyspace) as connected:
         yield connected
@@ -107,6 +110,27 @@ def test_text_is_not_taken_for_a_number(client, select):
     assert select("position", "lines", "1") == [1, 2] and select("position", "lines", "1", "2") == [2]
     assert select("code", "lines", "--where", "code=1") == [1, "1"]
     assert select("code", "lines", "--where", 'code="1"') == ["1"]
+
+
+@dataclass
+class Parcel:
+    id: int
+    first: Line | None = None
+    lines: list[Line] = field(default_factory=list)
+    owner: str = "ann"
+
+
+def test_nested_fields_and_lists(client, select, run):
+    indexes = ["first.order", "lines.code", ("owner", "lines.position")]
+    parcels = client.collection("parcels", Parcel, key="id", indexes=indexes)
+    parcels.put(Parcel(1, Line("7"), [Line("a", 1, 7), Line("b", 2, "7"), Line("c", 2, 7)]))
+    parcels.put_many([Parcel(2), Parcel(3, Line("8"), [Line("a", 1, "7")])])
+    assert select("id", "parcels", "--where", "first.order=7") == [1]
+    assert select("id", "parcels", "--where", "first.order=null") == [2]
+    assert select("id", "parcels", "--where", "lines.code=7") == [1, 3]
+    assert select("id", "parcels", "--where", "owner=ann", "--where", "lines.position=2") == [1]
+    code, shown = run("rows", "parcels", "--where", "owner=ann")  # That index lacks the parcel without lines.
+    assert code == 1 and "no ready index for (owner)" in shown
 
 
 def test_errors_and_exit_codes(client, orders, run):

@@ -52,13 +52,14 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 def create_keyspace(endpoint: str, splits: list[bytes], replicas: int = 0) -> None:
-    """Create the keyspace `sharded`, with three groups."""
+    """Create the keyspace `sharded`, with three groups, unless the fixture `cluster` has done so."""
     request = etcd.KeyspaceCreateRequest(name="sharded", sharded=True, data_groups=3, splits=splits, replicas=replicas)
     with (
         Client(endpoint, timeout=WHILE_STARTING) as client,
         Client(endpoint, timeout=WHILE_STARTING, keyspace="sharded") as sharded,
     ):
-        client.call("/ostraka.v1.Keyspaces/Create", request)
+        if not client.call("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest()).keyspaces or not IS_SHARDED:
+            client.call("/ostraka.v1.Keyspaces/Create", request)
         sharded.get_prefix("")
 
 

@@ -277,8 +277,9 @@ class AsyncKV(AsyncBasicKV):
             return False
         if pair.lease and not ttl_in_id(pair.lease):
             raise Refused(
-                f"the key {name!r} has the lease {pair.lease:x} of a lock or a program, so nothing was done: renew "
-                "that lease, or take the key from it with put(key, ignore_value=True, ttl=…)"
+                f"the key {name!r} has the lease {pair.lease:x} of a lock or a program, or a TTL from release 0.12.0 "
+                "or earlier, so nothing was done: renew that lease, or take the key from it with "
+                "put(key, ignore_value=True, ttl=…)"
             )
         is_same_key = CreateRevision(name) == pair.create_revision
 

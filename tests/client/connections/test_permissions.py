@@ -35,7 +35,7 @@ def prefixes_in_manual(feature, name):
 def root(endpoint):
     """The user app has no permissions yet."""
     create_keyspace(endpoint, [b"b", b"p"])
-    with Client(endpoint, user="root", password="p") as client:
+    with Client(endpoint, user="root", password="p", keyspace="default") as client:
         client.create_bucket("cart", "set")
         for name in ("root", "app"):
             client.call(f"{AUTH}UserAdd", etcd.AuthUserAddRequest(name=name, password="p"))
@@ -180,7 +180,7 @@ async def test_the_prefixes_in_the_manual_are_enough_and_each_is_named_if_it_is_
 @ON_OSTRAKA
 async def test_an_error_names_the_keys_of_a_transaction_without_values(root, endpoint):
     await change_role(endpoint, "default", "shop/")
-    async with AsyncClient(endpoint, user="app", password="p") as client:
+    async with AsyncClient(endpoint, user="app", password="p", keyspace="default") as client:
         with pytest.raises(PermissionDenied, match=r"at least one of .*'stock/7' and 1194 similar keys") as raised:
             async with client.transaction() as t:
                 for key in ("a/@index/email/s:secret#", *(f"shop/{number}" for number in range(1200)), "stock/7"):

@@ -12,7 +12,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, kv, lease
 from ostraka.client.access import calls_of
 from ostraka.errors import Refused
-from tests.client.conftest import ON_ETCD, create_keyspace
+from tests.client.conftest import create_keyspace
 from tests.conftest import CONSENSUS
 
 IN_VIRTUAL_TIME = pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)
@@ -44,7 +44,6 @@ def check_results(client):
     assert client.touch("k", timedelta(minutes=1)) and client.ttl("k") <= 61
 
 
-@pytest.mark.parametrize("cluster", ["ostraka", ON_ETCD], indirect=True)
 def test_results(endpoint):
     with Client(endpoint) as client:
         check_results(client)

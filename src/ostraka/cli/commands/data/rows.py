@@ -95,9 +95,15 @@ async def _print_rows(client: AsyncClient, options: argparse.Namespace) -> int:
     except msgspec.DecodeError as error:
         raise Refused(f"{options.collection}/@schema is damaged, or needs a newer client: {error}") from None
     code, is_empty = DONE, True
-    for prefix in _prefixes(schema, options):
+    prefixes, has_list = _prefixes(schema, options)
+    printed: set[bytes] = set()
+    for prefix in prefixes:
         async for row in _rows_below(client, name + ROWS, prefix, stored.revision):
             is_empty = False
+            if row.key in printed:
+                continue
+            if has_list and prefix != prefixes[-1]:  # A list may have both the text "1" and the number 1.
+                printed.add(row.key)
             try:
                 line = msgspec.json.encode(without_corrections(_decode_row(row.value))).decode()
             except (ValueError, msgspec.DecodeError):
@@ -109,8 +115,8 @@ async def _print_rows(client: AsyncClient, options: argparse.Namespace) -> int:
     return code
 
 
-def _prefixes(schema: Schema, options: argparse.Namespace) -> list[bytes]:
-    """The prefixes of the selected rows, or of their entries in an index."""
+def _prefixes(schema: Schema, options: argparse.Namespace) -> tuple[list[bytes], bool]:
+    """The prefixes of the selected rows, or of their entries in an index; and True if that is an index of a list."""
     entries = IndexEntries(options.collection)
     if len(options.key) > len(schema.key):
         raise ConfigurationError(f"the key of {entries.name} has only the fields {_names(schema.key)}")
@@ -119,9 +125,10 @@ def _prefixes(schema: Schema, options: argparse.Namespace) -> list[bytes]:
     orders |= {entries.prefix_of(index): index.fields for index in schema.indexes.values() if index.state == "ready"}
     for prefix, fields in orders.items():
         first = fields[: len(values)]
-        if {field.name for field in first} == values.keys():
+        has_later_list = any(field.is_multi for field in fields[len(values) :])  # Rows with an empty one have no entry.
+        if {field.name for field in first} == values.keys() and not has_later_list:
             readings = [_encodings(field, values[field.name]) for field in first]
-            return [prefix + b"".join(parts) for parts in product(*readings)]
+            return [prefix + b"".join(parts) for parts in product(*readings)], any(field.is_multi for field in first)
     raise Refused(
         f"{entries.name} has no ready index for ({', '.join(values)}): give the fields of one of "
         f"{', '.join(map(_names, orders.values()))}"

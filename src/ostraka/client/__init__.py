@@ -62,8 +62,9 @@ from ostraka.client.watch import AsyncWatch, Bookmark, Event, EventKind
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
     from ostraka.client.buckets import AsyncBucket, BucketSession
-    from ostraka.client.collections.asynchronous import AsyncCollection, Page, unique
-    from ostraka.client.collections.blocking import Collection
+    from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, unique
+    from ostraka.client.collections.blocking import Collection, Selection
+    from ostraka.client.collections.conditions import after, at_least, at_most, before, between, one_of
     from ostraka.client.collections.following import Restart, RowBatch
     from ostraka.client.collections.watches import RowChange
 
@@ -76,6 +77,7 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncLoss",
+    "AsyncSelection",
     "AsyncSession",
     "AsyncTransaction",
     "AsyncWatch",
@@ -107,6 +109,7 @@ __all__ = [
     "Restart",
     "RowBatch",
     "RowChange",
+    "Selection",
     "Session",
     "SortBy",
     "Status",
@@ -116,16 +119,23 @@ __all__ = [
     "Value",
     "Version",
     "Watch",
+    "after",
+    "at_least",
+    "at_most",
+    "before",
+    "between",
+    "one_of",
     "unique",
 ]
 
 _LOADED_LATER: Final = {
     **dict.fromkeys(("AsyncBucket", "BucketSession"), "buckets"),
-    **dict.fromkeys(("AsyncCollection", "Page", "unique"), "collections.asynchronous"),
+    **dict.fromkeys(("AsyncCollection", "AsyncSelection", "Page", "unique"), "collections.asynchronous"),
     **dict.fromkeys(("Restart", "RowBatch"), "collections.following"),
     "RowChange": "collections.watches",
     "Bucket": "blocking_buckets",
-    "Collection": "collections.blocking",
+    **dict.fromkeys(("Collection", "Selection"), "collections.blocking"),
+    **dict.fromkeys(("after", "at_least", "at_most", "before", "between", "one_of"), "collections.conditions"),
 }
 """The names for buckets and collections, with their modules."""
 

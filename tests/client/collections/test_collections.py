@@ -179,7 +179,7 @@ def test_mistakes_name_their_cause(client):
         (lambda: orders.put({"id": 2}), TypeError, "are Order, not dict"),
         (lambda: orders.get(0), ValueError, "orders/@row/n#"),
         (lambda: orders.get((1, 2)), ValueError, "does not fit"),
-        (lambda: orders.find(customer="ann"), ValueError, "no index"),
+        (lambda: orders.count(index="customer"), ValueError, "no index"),
         (lambda: orders.page(1, customer="ann"), TypeError, "not by customer"),
         (lambda: orders.page(1, cursor="?"), ValueError, "not the cursor"),
         (lambda: orders_of(client, "name"), ValueError, "no field 'name'"),

@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.api.mapped_ranges import MAX_MAPPING_BYTES
 from ostraka.client import AsyncClient, Client
-from ostraka.client.collections import asynchronous
+from ostraka.client.collections import lookup
 from ostraka.errors import Conflict, Refused
 from ostraka.server.kv import mapping, ranges
 from tests.costs.one_member import simulate
@@ -90,7 +90,7 @@ def test_a_long_name_is_not_sent_as_metadata():
 
 
 def test_later_pages_show_the_revision_of_the_mapped_one(monkeypatch):
-    monkeypatch.setattr(asynchronous, "READ_ROWS", 3)
+    monkeypatch.setattr(lookup, "READ_ROWS", 3)
 
     @run
     async def _(client, bookings):

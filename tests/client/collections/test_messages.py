@@ -37,9 +37,9 @@ def test_find_takes_its_keywords_in_any_order(client):
     assert tickets.find(state="open", agent="ann") == tickets.find(agent="ann", state="open") == [second, first]
     assert tickets.find(rank=9, agent="ann", state="open") == [first]
     assert tickets.find(id=2, shop=1) == [second]
-    for values in ({"state": "open"}, {"rank": 3, "agent": "ann"}, {"colour": "red"}, {}):
-        with pytest.raises(ValueError, match=r"no index of tickets begins with .*: add one"):
-            tickets.find(**values)
+    assert tickets.find(state="open") == [first, second] and tickets.find(rank=3, agent="ann") == [second]
+    with pytest.raises(ValueError, match=r"no index of tickets begins with .*: add one"):
+        tickets.count(index="state")
     with pytest.raises(ValueError, match="in this order"):
         tickets.count(index=("state", "agent"))
 

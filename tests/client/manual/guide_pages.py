@@ -12,4 +12,5 @@ PAGES = (
     "docs/use/reads.md",
     "docs/use/recipes.md",
     "docs/use/sagas.md",
+    "docs/use/selections.md",
 )

@@ -9,6 +9,7 @@
 - `watches`       the changes of rows; `following` puts the existing rows first; `blocking_watches`: for threads;
 - `drop`          the removal of a collection;
 - `rewrite`       the online rewrite of all rows;
+- `conditions`    the conditions of `where`; `planner` maps them onto an index; `lookup` reads, filters and sorts;
 - `ranges`        the keys that a selection covers; `search_fields` converts its values;
 - `slips`         selections that look like mistakes; `zones` compares the time zones of bounds and rows;
 - `row_types`     dataclasses, msgspec's Structs and pydantic's models as JSON;

@@ -1,20 +1,19 @@
 """`AsyncCollection`: typed rows with indexes, alone or in a transaction.
 
 The *spellings* of a key are its possible encodings: the current one, and that of old releases. A field's *form* is the
-way in which the row's class serializes it. A *slip* is a selection that is probably a mistake, such as one with an
-*idle bound*: a `start` or `end` that leaves all keys of the prefix, or none.
+way in which the row's class serializes it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Self, TypedDict, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
 from uuid import UUID
 
 from ostraka.client.awaited import awaited_in
@@ -23,34 +22,27 @@ from ostraka.client.collections.drop import drop
 from ostraka.client.collections.following import AsyncFollower
 from ostraka.client.collections.indexes import CheckedSchema, Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.lookup import Lookup, Wrap
 from ostraka.client.collections.many_keys import key_list, read_rows
 from ostraka.client.collections.new_rows import NewRows
-from ostraka.client.collections.ranges import PairScan, Ranges, spellings
+from ostraka.client.collections.planner import Planner, Query, RangeKeywords
+from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
-from ostraka.client.collections.slips import (
-    refuse_idle_bounds,
-    refuse_unfit_bounds,
-    refuse_unnamed_fields,
-    refuse_wide_deletion,
-)
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import Bookmark
-from ostraka.errors import AlreadyExists, Conflict, Refused
+from ostraka.errors import AlreadyExists, Conflict
 from ostraka.model import key_layouts
 from ostraka.model.shapes import get_field
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
-
-READ_ROWS: Final = 100  # Rows that are read at a time.
 
 FieldValue = str | int | float | Decimal | date | timedelta | UUID | Enum | None
 RowKey = FieldValue | tuple[FieldValue, ...]
@@ -69,21 +61,6 @@ def unique(*names: str) -> Unique:
     return Unique(names)
 
 
-class Selection(TypedDict, total=False):
-    """A range of rows. The values are those of the first fields of the key, or of `index`."""
-
-    index: Names
-    """Use the order of the index that begins with these fields."""
-    prefix: RowKey
-    """Only rows with exactly these values."""
-    start: RowKey
-    """Only rows from these values on. With a prefix, repeat its values: `prefix=7, start=(7, monday)`."""
-    end: RowKey
-    """Only rows before these values, which begin like those of `start`. None is not before any value."""
-    reverse: bool
-    """Begin with the last row."""
-
-
 @dataclass(frozen=True)
 class Page(Generic[Row]):
     """Some rows, and the cursor for the next page, which is safe in URLs. None: this is the last page."""
@@ -92,17 +69,8 @@ class Page(Generic[Row]):
     cursor: str | None
 
 
-@dataclass(frozen=True)
-class _Selected:
-    """A scan of the selected rows, or of their entries in `index`."""
-
-    transaction: AsyncTransaction
-    index: IndexSchema | None
-    ranges: Ranges
-    pairs: PairScan
-
-
 _awaited: Final = awaited_in(lambda collection, _: collection._transaction)
+_awaited_selection: Final = awaited_in(lambda selection, _: selection._rows._transaction)
 
 
 class AsyncCollection(Generic[Row]):
@@ -131,6 +99,7 @@ class AsyncCollection(Generic[Row]):
             IndexSchema(self._type.key_fields(_names_of(index)), isinstance(index, Unique)) for index in indexes
         ]
         self._indexes: Final = Indexes(client, name, self._type, declared)
+        self._planner: Final = Planner(self._type, self._indexes)
         self._new_rows: Final = NewRows(client, self._indexes)
         self._building = asyncio.Lock()
         self._zones: Final = ZoneCheck(client, self._indexes.row_prefix)
@@ -287,8 +256,8 @@ class AsyncCollection(Generic[Row]):
         return None
 
     @_awaited
-    async def delete_many(self, **selection: Unpack[Selection]) -> int:
-        """Delete the rows of a `Selection`, in many small transactions. Returns their number.
+    async def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:
+        """Delete the rows of a range, in many small transactions. Returns their number.
 
         Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
         A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
@@ -300,60 +269,43 @@ class AsyncCollection(Generic[Row]):
             await bulk.run()
         return bulk.done
 
-    def _bulk_delete(self, selection: Selection) -> BulkDelete:
-        index = self._index_of(selection)
-        ranges = self._ranges(index, selection, deletes=True)
-        reverse = selection.get("reverse", False)
+    def _bulk_delete(self, keywords: RangeKeywords) -> BulkDelete[Row]:
+        return BulkDelete(self, Lookup(self, self._planner.plan_range(keywords, deletes=True)))
 
-        async def scan(page: int) -> PairScan:
-            return (await self._select_checked(index, ranges, None, reverse, page)).pairs
+    def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
+        """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
 
-        return BulkDelete(self._indexes, self._change, self._transaction is None, index, ranges, scan)
-
-    @_awaited
-    async def find(self, /, **values: FieldValue) -> list[Row]:
-        """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
-        names = self._in_index_order(tuple(values))
-        selection = Selection(index=names, prefix=tuple(values[name] for name in names))
-        return [row async for rows in self._scan_batches(selection) for row in rows]
+        A keyword gives a field a value, or a condition such as `between` or `one_of`. A dict does that for paths, as in
+        `{"lines.sku": "A-17"}`. A function gets a row, and returns True to select it. Raises TypeError or ValueError.
+        """
+        return AsyncSelection(self, Query().where(self._type, (*conditions, fields)))
 
     @_awaited
-    async def count(self, **selection: Unpack[Selection]) -> int:
-        """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""
-        index = self._index_of(selection)
-        ranges = self._ranges(index, selection)
-        t = await self._checked_transaction(index, ranges)
-        return 0 if t is None else await ranges.count(t)
+    async def find(self, /, **values: Any) -> list[Row]:
+        """All rows with these values, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
+        return [row async for rows in self.where(values)._lookup().batches() for row in rows]
 
-    async def scan(self, **selection: Unpack[Selection]) -> AsyncIterator[Row]:
-        """The rows of a `Selection` in order, all at one revision. Iterate with `async for`.
+    @_awaited
+    async def count(self, **selection: Unpack[RangeKeywords]) -> int:
+        """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
+        return await self._lookup(selection).count()
+
+    async def scan(self, **selection: Unpack[RangeKeywords]) -> AsyncIterator[Row]:
+        """The rows of a range in order, all at one revision. Iterate with `async for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        async for rows in self._scan_batches(selection):
+        async for rows in self._lookup(selection).batches():
             for row in rows:
                 yield row
 
-    async def _scan_batches(self, selection: Selection) -> AsyncIterator[list[Row]]:
-        selected = await self._select(selection, None, READ_ROWS)
-        while pairs := await selected.pairs.take(READ_ROWS):
-            selected.transaction._check_open()
-            async for rows in self._batches(selected, pairs):
-                yield rows
-
     @_awaited
-    async def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
-        """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
-        if limit < 1:
-            raise ValueError(f"the limit of a page is at least 1, not {limit}")
-        try:
-            after = bytes.fromhex(cursor) if cursor else None
-        except ValueError:
-            raise ValueError(f"{cursor!r:.80} is not the cursor of a page") from None
-        selected = await self._select(selection, after, min(limit, READ_ROWS) + 1)
-        pairs = await selected.pairs.take(limit + 1)
-        rows = [row async for batch in self._batches(selected, pairs[:limit]) for row in batch]
-        return Page(rows, pairs[limit - 1].key.hex() if len(pairs) > limit else None)
+    async def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
+        """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
+        return Page(*await self._lookup(selection).page(limit, cursor))
+
+    def _lookup(self, keywords: RangeKeywords) -> Lookup[Row]:
+        return Lookup(self, self._planner.plan_range(keywords))
 
     @overload
     def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> AsyncRowWatch[RowChange[Row]]: ...
@@ -425,22 +377,6 @@ class AsyncCollection(Generic[Row]):
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
         return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
 
-    def _ranges(self, index: IndexSchema | None, selection: Selection, deletes: bool = False) -> Ranges:
-        fields = [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
-        base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
-        try:
-            ranges = Ranges(base, fields, selection.get("prefix", ()), selection.get("start"), selection.get("end"))
-        except ValueError as error:
-            refuse_unfit_bounds(selection, fields, error)
-            raise
-        if deletes:
-            refuse_wide_deletion(selection, fields, ranges)
-            firsts = [self._type.searched[declared.fields[0].name].name for declared in self._indexes.declared]
-            refuse_unnamed_fields(selection, fields, firsts)
-        else:
-            refuse_idle_bounds(selection, fields, ranges)
-        return ranges
-
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
 
@@ -470,115 +406,70 @@ class AsyncCollection(Generic[Row]):
             await self.build_indexes()
             raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
 
-    def _index_of(self, selection: Selection) -> IndexSchema | None:
-        if unknown := selection.keys() - Selection.__optional_keys__:
-            raise TypeError(f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}")
-        return self._index_for(selection["index"]) if "index" in selection else None
 
-    async def _select(self, selection: Selection, after: bytes | None, page: int) -> _Selected:
-        index = self._index_of(selection)
-        ranges = self._ranges(index, selection)
-        reverse = selection.get("reverse", False)
-        if index is not None and self._transaction is None:
-            # The index is usually ready, so this is checked afterwards, with the schema that comes with the rows.
-            t = await self._reader.transaction()
-            entries = ranges.scan(t, after, reverse, page)
-            await self._indexes.load_for_lookup(t, entries, page)
-            if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index, ranges):
-                await self._indexes.check_lookup(t, index.fields)
-                await self._zones.check(ranges)
-                return _Selected(t, index, ranges, entries)
-        return await self._select_checked(index, ranges, after, reverse, page)
+class AsyncSelection(Generic[Row]):
+    """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
 
-    async def _select_checked(
-        self, index: IndexSchema | None, ranges: Ranges, after: bytes | None, reverse: bool, page: int
-    ) -> _Selected:
-        """As `_select`, but the index is checked first, and no rows are read for its entries."""
-        checked = await self._checked_transaction(index, ranges)
-        if checked is None:
-            return _Selected(await self._reader.transaction(), index, ranges, PairScan([]))
-        # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
-        view = checked if self._transaction is None else checked._without_later_writes()
-        return _Selected(checked, index, ranges, ranges.scan(view, after, reverse, page))
+    def __init__(self, rows: AsyncCollection[Row], query: Query) -> None:
+        self._rows: Final = rows
+        self._query: Final = query
 
-    async def _checked_transaction(self, index: IndexSchema | None, ranges: Ranges) -> AsyncTransaction | None:
-        """A transaction in which these ranges have all selected rows. None: the collection is empty."""
-        t = await self._reading_transaction(index)
-        if t is not None and index is not None and await self._reader.complete_index(t, index, ranges):
-            t = await self._reading_transaction(index)
-        if t is not None and (index is not None or (ranges.has_values and not self._indexes.is_key_checked)):
-            await self._indexes.check_lookup(t, () if index is None else index.fields)
-        await self._zones.check(ranges)
-        return t
+    def __bool__(self) -> NoReturn:
+        raise TypeError("a selection has no truth value, since it reads nothing yet: test first() or count()")
 
-    def _index_for(self, names: Names) -> IndexSchema | None:
-        """The declared index that begins with these fields. None if the key does."""
-        wanted = self._type.stored_names(names)
-        for index in self._indexes.declared:
-            if tuple(field.name for field in index.fields[: len(wanted)]) == wanted:
-                return index
-        if tuple(field.name for field in self._type.key[: len(wanted)]) != wanted:
-            raise ValueError(f"no index of {self.name} begins with {names!r}, in this order: add one to indexes=[…]")
-        return None
+    def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
+        """The rows that also fulfill these conditions: see the collection's `where`."""
+        return AsyncSelection(self._rows, self._query.where(self._rows._type, (*conditions, fields)))
 
-    def _in_index_order(self, names: tuple[str, ...]) -> tuple[str, ...]:
-        """These fields in the order of an index or the key that begins with them. Their given order is preferred."""
-        wanted = self._type.stored_names(names)
-        candidates = (*(index.fields for index in self._indexes.declared), self._type.key)
-        orders = [tuple(field.name for field in fields[: len(wanted)]) for fields in candidates]
-        for order in [wanted] if wanted in orders else orders:
-            if sorted(order) == sorted(wanted):
-                return tuple(names[wanted.index(name)] for name in order)
-        raise ValueError(f"no index of {self.name} begins with the fields {names!r}: add one to indexes=[…]")
+    def order_by(self, *fields: str, reverse: bool = False) -> AsyncSelection[Row]:
+        """The same rows in the order of these fields, and then of the key. None is first. `reverse` reverses all."""
+        return AsyncSelection(self._rows, self._query.order_by(self._rows._type, fields, reverse))
 
-    async def _reading_transaction(self, index: IndexSchema | None) -> AsyncTransaction | None:
-        """A transaction in which this index is complete. None: it is not, but the collection is empty."""
-        if self._transaction is not None:
-            await to_loop()
-            async with self._transaction._exclusive:
-                if index is not None:
-                    if await self._indexes.is_needless(self._transaction, index):
-                        return None
-                    await self._require_ready(self._transaction, index)
-            await self._indexes.schema(self._transaction)  # It needs a snapshot from now on.
-            return self._transaction
-        while True:
-            t = await self._reader.transaction()
-            if index is None or await self._indexes.is_ready(t, index):
-                return t
-            if await self._indexes.is_needless(t, index):
-                return None
-            await self.build_indexes()
+    def explain(self) -> str:
+        """A text that names the index, the filtered fields, and the fields by which the client sorts."""
+        return self._lookup().plan.explain()
 
-    async def _batches(self, selected: _Selected, pairs: Sequence[KeyValue]) -> AsyncIterator[list[Row]]:
-        """The rows of scanned pairs, each with the transaction's changes until it is yielded."""
-        t, index, prefix = selected.transaction, selected.index, self._indexes.row_prefix
-        for first in range(0, len(pairs), READ_ROWS):
-            some = pairs[first : first + READ_ROWS]
-            keys = [pair.key if index is None else prefix + pair.value for pair in some]
-            stored = some if index is None else await t._get_all(keys)
-            values = [b"" if pair is None else pair.value for pair in stored]
-            if self._transaction is None and (rows := self._type.read_plain(values)):
-                yield rows
-                continue
-            for key, pair in zip(keys, stored, strict=True):
-                data = None if pair is None else pair.value
-                if is_written := key in t._writes:
-                    data = await t._value(key)
-                elif data is None:
-                    raise Refused(f"a row of {self.name} was deleted without its index: rebuild it with drop_index()")
-                if data is not None:
-                    row, completed = await self._reader.row(key, data, t)
-                    if (completed == data and not is_written) or await self._is_selected(selected, key, completed):
-                        yield [row]
+    async def __aiter__(self) -> AsyncIterator[Row]:
+        """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
+        async for rows in self._lookup().batches():
+            for row in rows:
+                yield row
 
-    async def _is_selected(self, selected: _Selected, key: bytes, row: bytes) -> bool:
-        """True if a row that has changed during a scan still belongs to it."""
-        if selected.index is None:
-            return True
-        index = await self._indexes.stored(selected.transaction, selected.index)
-        entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), row)
-        return any(entry in selected.ranges for entry in entries)
+    @_awaited_selection
+    async def count(self) -> int:
+        """The number of rows. They are fetched only if they must be filtered."""
+        return await self._lookup(is_ordered=False).count()
+
+    @_awaited_selection
+    async def first(self) -> Row | None:
+        """The first row, or None."""
+        return next(iter((await self._lookup().page(1, None))[0]), None)
+
+    @_awaited_selection
+    async def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
+        """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
+        return Page(*await self._lookup().page(limit, cursor, offset))
+
+    @_awaited_selection
+    async def delete(self) -> int:
+        """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
+
+        A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
+        are deleted. With `within`, it raises the errors of a transaction.
+        """
+        bulk = self._bulk_delete()
+        with bulk.reporting():
+            await bulk.run()
+        return bulk.done
+
+    def _bulk_delete(self, wrap: Wrap | None = None) -> BulkDelete[Row]:
+        if not (self._query.tests or self._query.functions):
+            raise ValueError("nothing was deleted, since the selection has no condition: to remove all, call drop()")
+        return BulkDelete(self._rows, self._lookup(wrap, is_ordered=False))
+
+    def _lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:
+        query = self._query if is_ordered else Query(self._query.tests, self._query.functions)
+        return Lookup(self._rows, self._rows._planner.plan(query), wrap)
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

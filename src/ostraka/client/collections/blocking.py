@@ -6,23 +6,24 @@ The docstrings repeat those for asyncio, since editors follow no references. A t
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overload
 
 from ostraka.client.collections.asynchronous import (
     AsyncCollection,
-    FieldValue,
+    AsyncSelection,
     Page,
     RowKey,
-    Selection,
 )
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
 from ostraka.client.collections.bulk import BulkWrite
+from ostraka.client.collections.lookup import Wrap
 from ostraka.client.collections.many_keys import key_list
+from ostraka.client.collections.planner import RangeKeywords
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
-from ostraka.client.threads import BlockingWrapper, ThreadShare, blocking
+from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking
 from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
 
@@ -48,10 +49,10 @@ class _CallingThread:
             raise error
         return result
 
-    def serve(self, coroutine: Coroutine[Any, Any, int]) -> int:
+    def serve(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine, and execute its calls until it ends. An interrupt cancels it."""
 
-        async def start() -> asyncio.Task[int]:
+        async def start() -> asyncio.Task[Result]:
             task = asyncio.create_task(coroutine)
             task.add_done_callback(lambda _: self._calls.put_nowait(None))
             return task
@@ -68,6 +69,78 @@ class _CallingThread:
             in_loop(task.cancel)
             raise
         return task.result()
+
+
+class _Runner(Protocol):
+    def __call__(self, coroutine: Coroutine[Any, Any, Result], /) -> Result: ...
+
+
+def _rows_of(batches: AsyncIterator[list[Row]], thread: ThreadShare, run: _Runner) -> Iterator[Row]:
+    async def next_rows() -> list[Row] | None:
+        rows = await anext(batches, None)
+        if thread.thread.is_stopping:  # That closes the inner generators, so rows may be missing.
+            raise NotExecuted("this client is closed")
+        return rows
+
+    while rows := run(next_rows()):
+        yield from rows
+
+
+class Selection(BlockingWrapper[AsyncSelection[Row]]):
+    """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
+
+    def __bool__(self) -> bool:
+        return bool(self._wrapped)
+
+    def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> Selection[Row]:
+        """The rows that also fulfill these conditions: see the collection's `where`."""
+        return Selection(self._wrapped.where(*conditions, **fields), self._thread)
+
+    def order_by(self, *fields: str, reverse: bool = False) -> Selection[Row]:
+        """The same rows in the order of these fields, and then of the key. None is first. `reverse` reverses all."""
+        return Selection(self._wrapped.order_by(*fields, reverse=reverse), self._thread)
+
+    def explain(self) -> str:
+        """A text that names the index, the filtered fields, and the fields by which the client sorts."""
+        return self._wrapped.explain()
+
+    def __iter__(self) -> Iterator[Row]:
+        """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
+        run, wrap = self._runner()
+        return _rows_of(self._wrapped._lookup(wrap).batches(), self._thread, run)
+
+    def count(self) -> int:
+        """The number of rows. They are fetched only if they must be filtered."""
+        run, wrap = self._runner()
+        return run(self._wrapped._lookup(wrap, is_ordered=False).count())
+
+    def first(self) -> Row | None:
+        """The first row, or None."""
+        return next(iter(self.page(1).items), None)
+
+    def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
+        """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
+        run, wrap = self._runner()
+        return Page(*run(self._wrapped._lookup(wrap).page(limit, cursor, offset)))
+
+    def delete(self) -> int:
+        """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
+
+        A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
+        are deleted. With `within`, it raises the errors of a transaction.
+        """
+        run, wrap = self._runner()
+        bulk = self._wrapped._bulk_delete(wrap)
+        with bulk.reporting():
+            (run if wrap else self._thread.wait)(bulk.run())
+        return bulk.done
+
+    def _runner(self) -> tuple[_Runner, Wrap | None]:
+        """A function that runs a read, and the wrapper that lets it call the program's functions in this thread."""
+        if not self._wrapped._query.functions:
+            return partial(_read, self._thread), None
+        caller = _CallingThread(self._thread)
+        return caller.serve, caller.wrap
 
 
 class Collection(BlockingWrapper[AsyncCollection[Row]]):
@@ -148,8 +221,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """Delete the row with this key, and return it. None: there was none."""
         return self._thread.wait(self._wrapped.delete(key))
 
-    def delete_many(self, **selection: Unpack[Selection]) -> int:
-        """Delete the rows of a `Selection`, in many small transactions. Returns their number.
+    def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:
+        """Delete the rows of a range, in many small transactions. Returns their number.
 
         Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
         A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
@@ -161,33 +234,33 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
             self._thread.wait(bulk.run())
         return bulk.done
 
-    def find(self, /, **values: FieldValue) -> list[Row]:
-        """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
+    def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> Selection[Row]:
+        """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
+
+        A keyword gives a field a value, or a condition such as `between` or `one_of`. A dict does that for paths, as in
+        `{"lines.sku": "A-17"}`. A function gets a row, and returns True to select it. Raises TypeError or ValueError.
+        Functions run in this thread, so they may block and use the client.
+        """
+        return Selection(self._wrapped.where(*conditions, **fields), self._thread)
+
+    def find(self, /, **values: Any) -> list[Row]:
+        """All rows with these values, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
         return _read(self._thread, self._wrapped.find(**values))
 
-    def count(self, **selection: Unpack[Selection]) -> int:
-        """The number of rows in a `Selection`, without fetching them: `count(index="customer", prefix="ann")`."""
+    def count(self, **selection: Unpack[RangeKeywords]) -> int:
+        """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
         return _read(self._thread, self._wrapped.count(**selection))
 
-    def scan(self, **selection: Unpack[Selection]) -> Iterator[Row]:
-        """The rows of a `Selection` in order, all at one revision. Iterate with `for`.
+    def scan(self, **selection: Unpack[RangeKeywords]) -> Iterator[Row]:
+        """The rows of a range in order, all at one revision. Iterate with `for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        batches = self._wrapped._scan_batches(selection)
+        yield from _rows_of(self._wrapped._lookup(selection).batches(), self._thread, partial(_read, self._thread))
 
-        async def next_rows() -> list[Row] | None:
-            rows = await anext(batches, None)
-            if self._thread.thread.is_stopping:  # That closes the inner generators, so rows may be missing.
-                raise NotExecuted("this client is closed")
-            return rows
-
-        while rows := _read(self._thread, next_rows()):
-            yield from rows
-
-    def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
-        """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
-        return _read(self._thread, self._wrapped.page(limit, cursor=cursor, **selection))
+    def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
+        """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
+        return _read(self._thread, self._wrapped.page(limit, cursor, **selection))
 
     @overload
     def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> RowWatch[RowChange[Row]]: ...

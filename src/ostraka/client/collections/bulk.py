@@ -11,16 +11,19 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
 from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
 from ostraka.client.collections.keys import key_as_text, lacks_field
-from ostraka.client.collections.ranges import PairScan, Ranges
+from ostraka.client.collections.lookup import Found, Lookup
+from ostraka.client.collections.ranges import KeywordRanges, PairScan
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
-from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
+
+if TYPE_CHECKING:
+    from ostraka.client.collections.asynchronous import AsyncCollection
 
 log: Final = logging.getLogger("ostraka.client")
 
@@ -137,8 +140,8 @@ class BulkWrite(_Bulk, Generic[Row]):
         return f"{'put_many' if self._replaces else 'insert_many'} has stored the first {done} rows, and {rest}"
 
 
-class BulkDelete(_Bulk):
-    """One call of `delete_many`. `scan` begins to read `ranges`, which have rows, or the entries of `index`.
+class BulkDelete(_Bulk, Generic[Row]):
+    """One call of `delete_many`, or of a selection's `delete`.
 
     The rows are chosen at one revision. So the call ends although other programs add rows, and it misses no row that
     moves within the selection. Each transaction reads only its own rows, so new rows cause no conflicts.
@@ -146,19 +149,11 @@ class BulkDelete(_Bulk):
 
     _error = PartlyDeleted
 
-    def __init__(
-        self,
-        indexes: Indexes,
-        change: Change,
-        commits: bool,
-        index: IndexSchema | None,
-        ranges: Ranges,
-        scan: Callable[[int], Awaitable[PairScan]],
-    ) -> None:
-        super().__init__(indexes, change, commits)
-        self._index: Final = index
-        self._ranges: Final = ranges
-        self._scan: Final = scan
+    def __init__(self, collection: AsyncCollection[Row], lookup: Lookup[Row]) -> None:
+        super().__init__(collection._indexes, collection._change, commits=collection._transaction is None)
+        self._collection: Final = collection
+        self._lookup: Final = lookup
+        self._plan: Final = lookup.plan
         self._has_warned = False
 
     async def run(self) -> None:
@@ -166,48 +161,56 @@ class BulkDelete(_Bulk):
         while True:
             before = self.done
             try:
-                return await self._delete_scanned(await self._scan(BATCH_READS))
+                return await self._delete_scanned(await self._lookup.open_checked(None, BATCH_READS))
             except SnapshotCompacted:  # A new scan finds only the rows that are left.
                 if not self._commits or self.done == before:
                     raise
 
     async def _delete_scanned(self, scan: PairScan) -> None:
         while pairs := await scan.take(BATCH_READS):
-            await self._in_parts(self._delete, pairs)
+            if found := await self._lookup.doomed(pairs):
+                await self._in_parts(self._delete, found)
 
-    def _key_of(self, pair: KeyValue) -> bytes:
-        """The encoded key of a scanned row, or of the row of a scanned entry."""
-        return pair.key.removeprefix(self._indexes.row_prefix) if self._index is None else pair.value
-
-    async def _delete(self, pairs: Sequence[KeyValue]) -> None:
-        self._taken = self.done + len(pairs)
+    async def _delete(self, found: Sequence[Found]) -> None:
+        self._taken = self.done + len(found)
+        rows = [(key.removeprefix(self._indexes.row_prefix), None) for _, key, _ in found]
         try:
-            self.done += await self._change(partial(self._write, pairs), [(self._key_of(pair), None) for pair in pairs])
+            self.done += await self._change(partial(self._write, found), rows)
         except (NotExecuted, ValueError):
             self._taken = self.done
             raise
         self._taken = self.done
 
-    async def _write(self, pairs: Sequence[KeyValue], t: AsyncTransaction) -> int:
+    async def _write(self, found: Sequence[Found], t: AsyncTransaction) -> int:
         schema = await self._indexes.checked_schema(t)
-        index = self._index and schema.indexes.get(self._index.name, self._index)
+        index = self._plan.index and schema.indexes.get(self._plan.index.name, self._plan.index)
         if index is not None:
-            await self._remove_stale_entries(t, pairs)
+            await self._remove_stale_entries(t, found)
+        reader = self._collection._reader_in(t)
         deleted = 0
-        for key in map(self._key_of, pairs):
-            if await self._is_selected(t, index, key):
-                await self._indexes.write_row(t, key, None, schema)
+        for _, key, scanned in found:
+            if (row := await t._value(key)) is None:
+                continue
+            if self._plan.query is None:
+                is_selected = await self._is_in_ranges(t, index, key, row)
+            else:
+                is_selected = await self._lookup.passes(reader, t, key, row, self._plan.query.tests, is_deletion=True)
+            if is_selected and self._plan.functions and row != scanned:
+                # A function may use the program's transaction, which is locked here. So a changed row stays in it.
+                is_selected = self._commits and all(await self._lookup.accepts([(await reader.row(key, row))[0]]))
+            if is_selected:
+                await self._indexes.write_row(t, key.removeprefix(self._indexes.row_prefix), None, schema)
                 deleted += 1
         return deleted
 
-    async def _remove_stale_entries(self, t: AsyncTransaction, entries: Sequence[KeyValue]) -> None:
+    async def _remove_stale_entries(self, t: AsyncTransaction, found: Sequence[Found]) -> None:
         """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""
-        without_row = [entry for entry in entries if await t._value(self._indexes.row_prefix + entry.value) is None]
-        await t._load([entry.key for entry in without_row])
-        for entry in without_row:
+        without_row = [(entry, key) for entry, key, _ in found if await t._value(key) is None]
+        await t._load([entry for entry, _ in without_row])
+        for entry, key in without_row:
             # Usually the entry was deleted with its row after the scan. A unique one may belong to another row now.
-            if await t._value(entry.key) == entry.value:
-                t._set(entry.key, None)
+            if await t._value(entry) == key.removeprefix(self._indexes.row_prefix):
+                t._set(entry, None)
                 if not self._has_warned:
                     self._has_warned = True
                     log.warning(
@@ -215,28 +218,26 @@ class BulkDelete(_Bulk):
                         self._indexes.name,
                     )
 
-    async def _is_selected(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes) -> bool:
-        """True if a row exists in this transaction, and belongs to the selection. It need not fit the class."""
-        stored_key = self._indexes.row_prefix + key
-        row = await t._value(stored_key)
-        if row is None:
-            return False
+    async def _is_in_ranges(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes, row: bytes) -> bool:
+        """True if a row belongs to the range that the keywords name. It need not fit the class."""
         if index is None:
-            return self._is_certain(stored_key, row)
+            return self._is_certain(key, row)
         if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
-            row = await self._indexes.complete_row(t, stored_key) or row
+            row = await self._indexes.complete_row(t, key) or row
         try:
-            entries = self._indexes.entries(index, key, row)
+            entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), row)
         except ValueError:  # A plain put has replaced the row, and left its entry.
             return False
-        return any(entry in self._ranges and self._is_certain(entry, row) for entry in entries)
+        return any(entry in self._plan.ranges and self._is_certain(entry, row) for entry in entries)
 
     def _is_certain(self, key: bytes, row: bytes) -> bool:
         """False if a row, or its entry, lies in the ranges only because of the encoding. Raises ZoneMismatch."""
-        for bound in self._ranges.time_bounds:  # `ZoneCheck` has seen only two rows, and a deletion is final.
+        ranges = self._plan.ranges
+        assert isinstance(ranges, KeywordRanges)
+        for bound in ranges.time_bounds:  # `ZoneCheck` has seen only two rows, and a deletion is final.
             require_same_kind(bound, row)
-        return self._ranges.has_kinds_of_bounds(key)
+        return ranges.has_kinds_of_bounds(key)
 
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
-        return f"delete_many has deleted {done} rows, and {rest}"
+        return f"{'delete_many' if self._plan.query is None else 'delete'} has deleted {done} rows, and {rest}"

@@ -7,10 +7,12 @@ a field, by their *ranks*: the keys that they would have with numbers.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.client.collections.keys import NULL, TIME, encode_key, has_zone, in_order
 from ostraka.client.collections.search_fields import SearchField
@@ -19,11 +21,14 @@ from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.model.shapes import SCALARS
 
+if TYPE_CHECKING:
+    from ostraka.client.collections.conditions import FieldTest
+
 SORTED_PAGE_KEYS: Final = 500  # Keys that are read at a time, if the client sorts them.
 
 
 class TimeBound(NamedTuple):
-    """A time in a `start` or `end`."""
+    """A time that bounds a range."""
 
     field: SearchField
     has_zone: bool
@@ -56,48 +61,177 @@ class PairScan:
 class Ranges:
     """The selected keys among the rows, or among the entries of an index. All of them begin with `base`."""
 
+    _bounds: list[tuple[bytes, bytes]]  # The ranges of the selected ranks, in order.
+    _to_sort: list[tuple[bytes, bytes]]  # The stored keys that the client must read, if a field is ranked.
+    has_values: bool
+    time_bounds: Sequence[TimeBound]
+
+    def __init__(self, base: bytes, fields: Sequence[SearchField], ranked_from: int, has_bounds: bool) -> None:
+        """`ranked_from`: the number of first fields whose order does not matter."""
+        self.base: Final = base
+        self.fields: Final = fields
+        self._has_bounds: Final = has_bounds
+        self._ranked: Final = {
+            position: field.number_of
+            for position, field in enumerate(fields)
+            if field.number_of and position >= ranked_from
+        }
+        self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
+
+    def null_prefixes(self, position: int) -> list[bytes]:
+        """The prefixes of the keys that have null in this field, where the selection compares it or begins with it."""
+        raise NotImplementedError
+
+    def assume_default(self, position: int) -> None:
+        """Note that null in this field may stand for the field's default, which the program can't store."""
+
+    def __contains__(self, key: bytes) -> bool:
+        rank = self._rank(key)
+        following = bisect_right(self._bounds, rank, key=itemgetter(0))
+        return following > 0 and rank < self._bounds[following - 1][1]
+
+    def selects(self, key: bytes) -> bool:
+        """As `in`, but null never stands for a default: see `assume_default`."""
+        return key in self
+
+    def first_of(self, keys: Iterable[bytes], reverse: bool) -> bytes | None:
+        """The one of these keys that a scan meets first, or None."""
+        return (max if reverse else min)((key for key in keys if key in self), key=self._rank, default=None)
+
+    def _values(self, key: bytes) -> list[bytes]:
+        return [part + b"#" for part in key.removeprefix(self.base).split(b"#")[:-1]]
+
+    def _ranks(self, values: Sequence[bytes]) -> list[bytes]:
+        return [self._rank_at(position, value) for position, value in enumerate(values)]
+
+    def _rank_at(self, position: int, value: bytes) -> bytes:
+        return in_order(value, self._ranked[position]) if position in self._ranked else value
+
+    def _rank(self, key: bytes) -> bytes:
+        return self.base + b"".join(self._ranks(self._values(key))) if self._ranked else key
+
+    def _group(self, key: bytes) -> bytes:
+        """The common prefix of the keys that are sorted together with this one."""
+        return self.base + b"".join(self._values(key)[: self._leading])
+
+    def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> PairScan:
+        """The pairs in these ranges. `t` must get no further writes."""
+        if self._ranked:
+            return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
+        bounds = reversed(self._bounds) if reverse else self._bounds
+        return PairScan([t.scan(*bound, after=after, reverse=reverse, page=page)._next_pairs for bound in bounds])
+
+    async def count(self, t: AsyncTransaction) -> int:
+        """The number of keys in these ranges. The cluster counts them, unless a bound needs their ranks."""
+        total = 0
+        for start, end in self._to_sort if self._ranked else self._bounds:
+            if not (self._ranked and self._has_bounds):
+                total += (await t.range(start, end, count_only=True)).count
+            elif start < end:
+                async for pair in t.scan(start, end, keys_only=True, page=SORTED_PAGE_KEYS):
+                    total += pair.key in self
+        return total
+
+    async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
+        for start, end in reversed(self._to_sort) if reverse else self._to_sort:
+            async for group in self._groups(t, start, end, after, reverse):
+                for pair in sorted(group, key=lambda pair: self._rank(pair.key), reverse=reverse):
+                    if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
+                        yield pair
+
+    async def _groups(
+        self, t: AsyncTransaction, start: bytes, end: bytes, after: bytes | None, reverse: bool
+    ) -> AsyncIterator[list[KeyValue]]:
+        if after is not None and reverse:
+            end = min(end, prefix_end(self._group(after)))
+        elif after is not None:
+            start = max(start, self._group(after))
+        group: list[KeyValue] = []
+        if start < end:
+            async for pair in t.scan(start, end, reverse=reverse, page=SORTED_PAGE_KEYS):
+                if group and self._group(pair.key) != self._group(group[0].key):
+                    yield group
+                    group = []
+                if pair.key in self:
+                    group.append(pair)
+        yield group
+
+
+class ValueRanges(Ranges):
+    """The keys that begin with one of some `prefixes`, and perhaps have their next value in the range of a test."""
+
+    def __init__(
+        self,
+        base: bytes,
+        fields: Sequence[SearchField],
+        prefixes: Sequence[tuple[bytes, ...]],
+        bounded: FieldTest | None = None,
+        is_ordered: bool = False,
+    ) -> None:
+        """`prefixes`: encoded values of the first fields, in order. `is_ordered`: the next field gives the order."""
+        fixed_count = len(prefixes[0]) if prefixes else 0
+        super().__init__(base, fields, fixed_count, bounded is not None)
+        self._prefixes: Final = prefixes
+        self.compared_count: Final = fixed_count + (bounded is not None)
+        self._deciding_count: Final = max(self.compared_count, fixed_count + is_ordered, 1)
+        self.has_values = self.compared_count > 0
+        self.time_bounds = ()
+        starts = [base + b"".join(prefix) for prefix in prefixes]
+        self._bounds = self._to_sort = [(start, prefix_end(start)) for start in starts]
+        if bounded is not None:
+            self._bounds = [(start + bounded.low, start + bounded.high) for start in starts]
+            if not bounded.field.number_of:
+                self._to_sort = self._bounds
+            self.time_bounds = [
+                TimeBound(bounded.field, zoned, start + TIME) for zoned in bounded.zones for start in starts
+            ]
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._bounds
+
+    def null_prefixes(self, position: int) -> list[bytes]:
+        earlier = {b"".join(prefix[:position]) for prefix in self._prefixes if position < self._deciding_count}
+        return [self.base + spelling + NULL for spelling in sorted(earlier)]
+
+
+class KeywordRanges(Ranges):
+    """The keys of `prefix=`, `start=` and `end=`."""
+
     def __init__(self, base: bytes, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
         """`start` and `end` may be None. Raises ValueError."""
-        fixed_count = len(_values_in(fields, prefix))
-        self._base: Final = base
-        self._fields: Final = fields
+        self.fixed_count: Final = len(_values_in(fields, prefix))
+        has_bounds = start is not None or end is not None
+        super().__init__(base, fields, 0 if has_bounds else self.fixed_count, has_bounds)
         self._prefix: Final = prefix
         self._start: Final = start
         self._end: Final = end
         self._unstored_defaults: Final[set[int]] = set()  # The positions of `assume_default`.
         self._bound_values: Sequence[list[bytes]] = ()  # The encoded values of `start`, and those of `end`.
-        self._has_bounds: Final = start is not None or end is not None
-        self._ranked: Final = {
-            position: field.number_of
-            for position, field in enumerate(fields)
-            if field.number_of and (self._has_bounds or position >= fixed_count)
-        }
-        self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
-        self._to_sort = (base, base)  # The stored keys that the client must read, if a field is ranked.
-        self.has_values = fixed_count > 0
+        self.has_values = self.fixed_count > 0
         self.idle_bounds: list[str] = []
         """The bounds that can't narrow the prefix: they leave all of its keys, or none."""
-        if self._has_bounds or self._ranked:
+        if has_bounds or self._ranked:
             self._set_bounds()
         else:
             self._bounds = sorted(
                 (base + spelling, prefix_end(base + spelling)) for spelling in spellings(fields, prefix)
             )
         self._exact_bounds: Final = self._bounds  # Without `assume_default`.
-        self.time_bounds: Final = [
-            time for bound in (start, end) if bound is not None for time in self._times_in(bound, fixed_count)
+        self.time_bounds = [
+            time for bound in (start, end) if bound is not None for time in self._times_in(bound, self.fixed_count)
         ]
 
     def _times_in(self, bound: Any, fixed_count: int) -> Iterator[TimeBound]:
-        prefix = self._base
-        for field, form in zip(self._fields, _stored_forms(self._fields, bound, fixed_count), strict=False):
+        prefix = self.base
+        for field, form in zip(self.fields, _stored_forms(self.fields, bound, fixed_count), strict=False):
             if field.stored.kind == "time" and (zoned := has_zone(form)) is not None:
                 yield TimeBound(field, zoned, prefix + TIME)
             prefix += encode_key([field.stored], [form])
 
     def _set_bounds(self) -> None:
-        base = self._base
-        fields = self._fields
+        base = self.base
+        fields = self.fields
         start, end = self._start, self._end
         fixed = encode_values(fields, self._prefix)
         starts, ends = (
@@ -111,10 +245,8 @@ class Ranges:
             if fixed and bound is not None and (len(values) <= len(fixed) or values[: len(fixed)] != fixed)
         ]
         common = base + b"".join(fixed)
-        self._to_sort = (
-            max(common, base + b"".join(starts[: self._leading])),
-            min(prefix_end(common), prefix_end(base + b"".join(ends[: self._leading]))),
-        )
+        first_to_sort = max(common, base + b"".join(starts[: self._leading]))
+        self._to_sort = [(first_to_sort, min(prefix_end(common), prefix_end(base + b"".join(ends[: self._leading]))))]
         common, starts, ends = self._rank(common), self._ranks(starts), self._ranks(ends)
         low = first = max(common, base + b"".join(starts))
         high = prefix_end(common) if end is None else min(prefix_end(common), base + b"".join(ends))
@@ -131,16 +263,15 @@ class Ranges:
 
     def _may_null_precede(self, position: int, end: bytes) -> bool:
         """True if null in this field may stand for a value before this rank."""
-        field = self._fields[position]
+        field = self.fields[position]
         if field.null_means_none and position in self._unstored_defaults:
             return self._rank_at(position, encode_key([field.stored], [field.stored.default])) < end
         return not field.null_means_none
 
     def null_prefixes(self, position: int) -> list[bytes]:
-        """The prefixes of the keys that have null in this field, where the selection compares it or begins with it."""
-        given = (encode_values(self._fields, self._prefix), *self._bound_values)
+        given = (encode_values(self.fields, self._prefix), *self._bound_values)
         earlier = {b"".join(values[:position]) for values in given if position < max(len(values), 1)}
-        return [self._base + spelling + NULL for spelling in sorted(earlier)]
+        return [self.base + spelling + NULL for spelling in sorted(earlier)]
 
     def assume_default(self, position: int) -> None:
         """Let `end` take null in this field for the field's default, which the program can't store."""
@@ -148,12 +279,7 @@ class Ranges:
         if self._end is not None:
             self._set_bounds()
 
-    def __contains__(self, key: bytes) -> bool:
-        rank = self._rank(key)
-        return any(start <= rank < end for start, end in self._bounds)
-
     def selects(self, key: bytes) -> bool:
-        """As `in`, but null never stands for a default: see `assume_default`."""
         rank = self._rank(key)
         return any(start <= rank < end for start, end in self._exact_bounds)
 
@@ -166,68 +292,12 @@ class Ranges:
         ranks = self._ranks(values)
         for bound in self._bound_values:
             for position, (rank, bound_rank) in enumerate(zip(ranks, self._ranks(bound), strict=False)):
-                kind_of = self._fields[position].kind_of_value
+                kind_of = self.fields[position].kind_of_value
                 if kind_of(values[position]) != kind_of(bound[position]):
                     return False
                 if rank != bound_rank:
                     break  # This field decides, so the later ones are not compared.
         return True
-
-    def _values(self, key: bytes) -> list[bytes]:
-        return [part + b"#" for part in key.removeprefix(self._base).split(b"#")[:-1]]
-
-    def _ranks(self, values: Sequence[bytes]) -> list[bytes]:
-        return [self._rank_at(position, value) for position, value in enumerate(values)]
-
-    def _rank_at(self, position: int, value: bytes) -> bytes:
-        return in_order(value, self._ranked[position]) if position in self._ranked else value
-
-    def _rank(self, key: bytes) -> bytes:
-        return self._base + b"".join(self._ranks(self._values(key))) if self._ranked else key
-
-    def _group(self, key: bytes) -> bytes:
-        """The common prefix of the keys that are sorted together with this one."""
-        return self._base + b"".join(self._values(key)[: self._leading])
-
-    def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> PairScan:
-        """The pairs in these ranges. `t` must get no further writes."""
-        if self._ranked:
-            return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
-        bounds = reversed(self._bounds) if reverse else self._bounds
-        return PairScan([t.scan(*bound, after=after, reverse=reverse, page=page)._next_pairs for bound in bounds])
-
-    async def count(self, t: AsyncTransaction) -> int:
-        """The number of keys in these ranges. The cluster counts them, unless a bound needs their ranks."""
-        total = 0
-        if not (self._ranked and self._has_bounds):
-            for start, end in [self._to_sort] if self._ranked else self._bounds:
-                total += (await t.range(start, end, count_only=True)).count
-        elif self._to_sort[0] < self._to_sort[1]:
-            async for pair in t.scan(*self._to_sort, keys_only=True, page=SORTED_PAGE_KEYS):
-                total += pair.key in self
-        return total
-
-    async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
-        async for group in self._groups(t, after, reverse):
-            for pair in sorted(group, key=lambda pair: self._rank(pair.key), reverse=reverse):
-                if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
-                    yield pair
-
-    async def _groups(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[list[KeyValue]]:
-        start, end = self._to_sort
-        if after is not None and reverse:
-            end = min(end, prefix_end(self._group(after)))
-        elif after is not None:
-            start = max(start, self._group(after))
-        group: list[KeyValue] = []
-        if start < end:
-            async for pair in t.scan(start, end, reverse=reverse, page=SORTED_PAGE_KEYS):
-                if group and self._group(pair.key) != self._group(group[0].key):
-                    yield group
-                    group = []
-                if pair.key in self:
-                    group.append(pair)
-        yield group
 
 
 async def _page_of_one(pairs: AsyncIterator[KeyValue]) -> list[KeyValue]:

@@ -1,16 +1,19 @@
-"""Errors for selections of rows that look like mistakes."""
+"""Errors for *slips*: uses of `index=`, `prefix=`, `start=` and `end=` that look like mistakes.
+
+One is an *idle bound*: a `start` or `end` that leaves all keys of the prefix, or none.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ostraka.client.collections.ranges import Ranges
+from ostraka.client.collections.ranges import KeywordRanges
 from ostraka.client.collections.row_types import as_tuple
 from ostraka.client.collections.search_fields import SearchField
 
 
-def refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: Ranges) -> None:
+def refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: KeywordRanges) -> None:
     """Raise ValueError if a slip may have widened a selection. Reads accept these, but a deletion is final."""
     for name in ("start", "end"):
         if name in selection:
@@ -28,7 +31,7 @@ def refuse_wide_deletion(selection: Mapping[str, Any], fields: Sequence[SearchFi
 
 
 def refuse_idle_bounds(
-    selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: Ranges, outcome: str = ""
+    selection: Mapping[str, Any], fields: Sequence[SearchField], ranges: KeywordRanges, outcome: str = ""
 ) -> None:
     """Raise ValueError for a `start` or `end` that can't narrow its prefix. The message begins with `outcome`."""
     if not ranges.idle_bounds:

@@ -8,13 +8,14 @@ Evidence: tests/client/collections/test_purge_slips.py.
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.client.collections.keys import has_zone
+from ostraka.client.collections.keys import field_values, has_zone
 from ostraka.client.collections.ranges import Ranges, TimeBound
+from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.results import Order
 
 if TYPE_CHECKING:
@@ -27,20 +28,25 @@ class ZoneMismatch(ValueError):
 
 def require_same_kind(bound: TimeBound, row: bytes) -> None:
     """Raise ZoneMismatch if only one of the bound and this row's time has a zone."""
-    stored = bound.field.stored
-    row_has_zone = None
-    with suppress(msgspec.DecodeError):  # A plain put has replaced the row.
-        row_has_zone = has_zone(msgspec.json.decode(row, type=dict).get(stored.name, stored.default))
-    if row_has_zone is None or row_has_zone == bound.has_zone:
+    try:
+        times = field_values(bound.field.stored, msgspec.json.decode(row, type=dict))
+    except (ValueError, msgspec.DecodeError):  # A plain put has replaced the row.
         return
-    if row_has_zone:
+    require_zone(bound.field, bound.has_zone, times)
+
+
+def require_zone(field: SearchField, bound_has_zone: bool, times: Iterable[Any]) -> None:
+    """As `require_same_kind`, for the JSON values of a field."""
+    if (not bound_has_zone) not in map(has_zone, times):
+        return
+    if bound_has_zone:
         raise ZoneMismatch(
-            f"{bound.field.name} has a time zone in stored rows, but its bound has none: "
-            "give the bound a zone, as with datetime.now(UTC)"
+            f"the bound for {field.name} has a time zone, but stored rows have none: "
+            "give a bound without one, or add the zone to the rows with rewrite()"
         )
     raise ZoneMismatch(
-        f"the bound for {bound.field.name} has a time zone, but stored rows have none: "
-        "give a bound without one, or add the zone to the rows with rewrite()"
+        f"{field.name} has a time zone in stored rows, but its bound has none: "
+        "give the bound a zone, as with datetime.now(UTC)"
     )
 
 

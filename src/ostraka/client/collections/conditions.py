@@ -1,0 +1,176 @@
+"""The conditions of `where`, and their meaning for one field.
+
+A condition compares values as keys have them. So a range of an index and a filter of rows agree by construction.
+
+Evidence: tests/client/collections/test_where.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, NoReturn
+
+from ostraka.client.collections.keys import _encode, encode_key, has_zone, in_order, json_type
+from ostraka.client.collections.ranges import spellings
+from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.zones import require_zone
+from ostraka.client.operations import prefix_end
+
+_NO_KEY_VALUE: Final = b"z#"  # Stands for a value that no key can have, such as a dict. It sorts last.
+_NUMBERS: Final = (b"m", b"q")  # The range of all encoded numbers.
+
+
+class _Bound(NamedTuple):
+    value: Any
+    is_upper: bool
+    is_included: bool
+
+
+class Condition:
+    """A condition for the value of a field, as in `where(total=at_least(100))`."""
+
+    def __init__(self, text: str, bounds: Sequence[_Bound] = (), values: Sequence[Any] = ()) -> None:
+        if any(bound.value is None for bound in bounds):
+            raise ValueError(f"{text} has None as a bound: omit this condition, or select None with field=None")
+        self._text: Final = text
+        self._bounds: Final = bounds
+        self._values: Final = values
+
+    def __repr__(self) -> str:
+        return self._text
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError(f"{self} can't be used with and, or, not or if: write where(x=one).where(x=other)")
+
+
+def between(first: Any, last: Any) -> Condition:
+    """The condition `first <= value <= last`, for `where`."""
+    return Condition(f"between({first!r:.80}, {last!r:.80})", [_Bound(first, False, True), _Bound(last, True, True)])
+
+
+def at_least(bound: Any) -> Condition:
+    """The condition `value >= bound`, for `where`."""
+    return Condition(f"at_least({bound!r:.80})", [_Bound(bound, is_upper=False, is_included=True)])
+
+
+def at_most(bound: Any) -> Condition:
+    """The condition `value <= bound`, for `where`."""
+    return Condition(f"at_most({bound!r:.80})", [_Bound(bound, is_upper=True, is_included=True)])
+
+
+def before(bound: Any) -> Condition:
+    """The condition `value < bound`, for `where`."""
+    return Condition(f"before({bound!r:.80})", [_Bound(bound, is_upper=True, is_included=False)])
+
+
+def after(bound: Any) -> Condition:
+    """The condition `value > bound`, for `where`."""
+    return Condition(f"after({bound!r:.80})", [_Bound(bound, is_upper=False, is_included=False)])
+
+
+def one_of(values: Iterable[Any]) -> Condition:
+    """The condition `value in values`, for `where`. Without values, it selects nothing."""
+    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+        raise TypeError(f"one_of takes a list of values: write one_of([{values!r:.80}])")
+    return Condition("one_of(…)", values=tuple(values))
+
+
+class FieldTest(NamedTuple):
+    """A condition for one field: a set of encoded values, or else the ranks from `low` on and before `high`."""
+
+    field: SearchField
+    values: frozenset[bytes] | None
+    low: bytes = b""
+    high: bytes = b""
+    kinds: frozenset[tuple[bytes, bool]] = frozenset()  # Those of the bounds: see `SearchField.kind_of_value`.
+    zones: frozenset[bool] = frozenset()  # For each bound that is a time: True if it has a zone.
+
+    @property
+    def is_exact(self) -> bool:
+        """False if its range of keys may have values of another kind, such as text among the dates of a union."""
+        is_text = self.field.number_of or self.low.startswith(b"s")
+        return self.values is not None or not is_text or len(self.field._classes) == 1
+
+    def holds(self, values: Sequence[Any], is_deletion: bool = False) -> bool:
+        """True if one of these JSON values fulfills it. Raises ZoneMismatch."""
+        for zoned in self.zones:
+            require_zone(self.field, zoned, values)
+        # A deletion is final, so it also spares a value of another kind in a row that does not fit the class.
+        return any(self._accepts(_encoded(self.field, value), is_deletion) for value in values)
+
+    def _accepts(self, encoded: bytes, checks_kind: bool) -> bool:
+        if self.values is not None:
+            return encoded in self.values
+        if not self.low <= _rank(self.field, encoded) < self.high:
+            return False
+        return (self.is_exact and not checks_kind) or self.kinds == {self.field.kind_of_value(encoded)}
+
+    def joined(self, other: FieldTest) -> FieldTest:
+        """The test for values that fulfill both."""
+        if self.values is not None:
+            return FieldTest(self.field, frozenset(value for value in self.values if other._accepts(value, False)))
+        if other.values is not None:
+            return other.joined(self)
+        if len(self.zones | other.zones) > 1:
+            raise ValueError(f"only one bound of {self.field.name} has a time zone: give both one, or none")
+        low, high = max(self.low, other.low), min(self.high, other.high)
+        if low >= high:
+            return FieldTest(self.field, frozenset())
+        return FieldTest(self.field, None, low, high, self.kinds | other.kinds, self.zones | other.zones)
+
+
+def field_test(field: SearchField, condition: Any) -> FieldTest:
+    """The test for a `Condition`, or for equality with any other value. Raises TypeError or ValueError."""
+    if not isinstance(condition, Condition):
+        return FieldTest(field, frozenset(_spellings(field, condition)))
+    if not condition._bounds:
+        return FieldTest(field, frozenset(key for value in condition._values for key in _spellings(field, value)))
+    first, *others = [_bound_test(field, bound, condition) for bound in condition._bounds]
+    if others and others[0].kinds != first.kinds:
+        raise ValueError(f"the bounds of {field.name}={condition} can't be compared: give two values of one type")
+    return first.joined(others[0]) if others else first
+
+
+def sort_key(field: SearchField, value: Any) -> bytes:
+    """Bytes that have the order of a field's JSON values. Joined, they have the order of tuples."""
+    return _rank(field, _encoded(field, value))
+
+
+def _spellings(field: SearchField, value: Any) -> list[bytes]:
+    if isinstance(value, list | tuple | set | frozenset | range | Mapping | Condition):
+        raise ValueError(
+            f"{field.name} can't be compared with a whole {type(value).__name__}: give one value, or one_of(values), "
+            "or a function of the row"
+        )
+    return spellings([field], (value,))
+
+
+def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> FieldTest:
+    if not field.is_comparable(bound.value):
+        raise ValueError(
+            f"{field.name}={condition} has a bound that can't be compared with this field: "
+            "give a value of its declared type, or a function of the row"
+        )
+    form = field.stored_form(field.rounded_up(bound.value), is_bound=True)
+    encoded = encode_key([field.stored], [form])
+    rank = _rank(field, encoded)
+    # A bound that was rounded up, such as noon for a date, lies before this rank. No value equals it.
+    is_after_rank = bound.is_included == bound.is_upper and encoded == field.encode(bound.value)
+    edge = prefix_end(rank) if is_after_rank else rank
+    # The range ends with the values of the bound's type. So None is never in it.
+    first, end = _NUMBERS if json_type(rank) == b"n" else (rank[:1], prefix_end(rank[:1]))
+    low, high = (first, edge) if bound.is_upper else (edge, end)
+    zoned = has_zone(form) if field.stored.kind == "time" else None
+    zones = frozenset(() if zoned is None else [zoned])
+    return FieldTest(field, None, low, high, frozenset([field.kind_of_value(encoded)]), zones)
+
+
+def _encoded(field: SearchField, value: Any) -> bytes:
+    try:
+        return f"{_encode(field.stored.kind, value)}#".encode()  # Unlike a key, it may have any length.
+    except (ArithmeticError, ValueError):
+        return _NO_KEY_VALUE
+
+
+def _rank(field: SearchField, encoded: bytes) -> bytes:
+    return in_order(encoded, field.number_of) if field.number_of else encoded

@@ -63,7 +63,7 @@ def _part(parents: Types, name: str, where: str) -> Part:
         if hasattr(cls, "__required_keys__"):  # A TypedDict.
             known += hints_of(cls)
             types += types_of(hints_of(cls)[name]) if name in hints_of(cls) else ()
-        elif name and (cls is Any or issubclass(cls, abc.Mapping)):
+        elif name and (cls is Any or issubclass(cls, abc.Mapping)) and fields_of(cls) is None:
             types += item_types((parent,))
         elif "." not in where or _is_object(cls):  # A row is always an object.
             known += (fields := fields_of(cls) or {})

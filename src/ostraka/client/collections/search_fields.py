@@ -92,7 +92,7 @@ class SearchField:
 
     def require_indexable(self) -> None:
         """Raise ValueError if a key or index can't have this field."""
-        if all(cls in _CONTAINERS for cls in self._classes) and self._classes:
+        if all(cls in _CONTAINERS for cls in self._classes) and (self.is_multi or not self.is_optional):
             raise ValueError(
                 f'{self.name} has several values: name a key of a dict as "{self.name}.a", or give each value its own '
                 'field, and name them as ("a", "b")'

@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby, takewhile
@@ -10,8 +11,7 @@ import pytest
 
 from ostraka.client import unique
 from ostraka.client.collections import drop, indexes
-from ostraka.errors import AlreadyExists, NoSpace, Refused
-from ostraka.sharding.groups import overlay
+from ostraka.errors import AlreadyExists, NoSpace, NotExecuted, Refused
 from tests.client.collections.test_follow import client_of
 from tests.simulation.programs.transaction_programs import check_indexes
 from tests.virtual.cluster import virtual_cluster
@@ -24,6 +24,12 @@ class User:
     id: int
     email: str
     city: str = "Oslo"
+
+
+@dataclass
+class Post:
+    id: int
+    tags: list[str]
 
 
 @dataclass
@@ -46,7 +52,7 @@ def keys_of(client):
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(indexes, "STEP_ROWS", 3)
-    monkeypatch.setattr(drop, "MAX_SHARDED_KEYS", 8)
+    monkeypatch.setattr(drop, "MAX_DELETED_KEYS", 8)
     with virtual_cluster(tmp_path, seed=1) as cluster:
         cluster.found(1, "--quota-backend-bytes=2000000")
         yield cluster
@@ -131,12 +137,23 @@ def test_a_full_database_drops_a_collection(client):
     assert client.get_prefix("orders").count == 0
 
 
-def test_a_client_that_cannot_know_of_the_shards_also_drops_in_steps(cluster, monkeypatch):
-    client = client_of(cluster, "sharded")
-    fill(users := users_of(client))
-    monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 2000)
-    monkeypatch.setattr(client._wrapped._calls, "is_sharded", False)  # As at the keyspace's own port.
-    with pytest.raises(Refused):
-        client.delete(prefix="orders/")
-    users.drop()
-    assert keys_of(client) == []
+def test_each_revision_is_small_and_an_interrupted_drop_leaves_a_valid_collection(client, monkeypatch):
+    posts = client.collection("orders", Post, key="id", indexes=["tags"])
+    posts.put_many(Post(number, [f"{tag:050}" for tag in range(5)]) for number in range(20))
+    shrink, steps = drop._shrink, iter(range(6))
+
+    async def shrink_or_fail(*arguments):
+        if next(steps, None) is None:
+            raise NotExecuted("the cluster is unavailable")
+        return await shrink(*arguments)
+
+    monkeypatch.setattr(drop, "STEP_BYTES", 500)
+    with client.watch(prefix="orders/") as events:
+        with monkeypatch.context() as patch, pytest.raises(NotExecuted):
+            patch.setattr(drop, "_shrink", shrink_or_fail)
+            posts.drop()
+        assert posts.count() == 8 and client.get_prefix("orders/@index/").count == 5 * 8
+        client.collection("orders", Other, key="name").drop()
+        client.put("orders/end")
+        revisions = Counter(event.revision for event in takewhile(lambda event: not event.is_put, events))
+    assert max(revisions.values()) == 12 and keys_of(client) == [b"orders/end"]

@@ -101,6 +101,7 @@ def test_the_copy_of_a_killed_consumer_equals_the_collection(client, endpoint, k
             run_until(lambda count, *_, batches=batches: count >= batches)
             check_saved_position()
             if kill % 7 == 1:
+                time.sleep(0.2 if kill % 2 else 0)  # Without it, the position may just survive.
                 client.compact(client.put("other").revision)
                 time.sleep(6 if IS_SOAK else 0)  # A sharded keyspace keeps the events for five more seconds.
     finally:

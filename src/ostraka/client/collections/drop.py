@@ -1,9 +1,9 @@
 """`drop`: the removal of a whole collection.
 
 One deletion removes all keys at one revision. Each writer reads the schema, so it commits before that, or begins a new
-collection. But a sharded keyspace limits a deletion. There, a large collection first shrinks in transactions that
-delete rows with their entries, so that an interruption leaves a valid collection. Nothing here needs the rows' class,
-or writes a value, which a full database would refuse.
+collection. But a sharded keyspace refuses a large deletion, the default one answers it after the client's timeout, and
+each watch would get all its events at once. So a large collection first shrinks, in transactions that delete rows with
+their entries. Nothing here needs the rows' class, or writes a value, which a full database would refuse.
 
 Evidence: tests/client/collections/test_drop.py.
 """
@@ -22,43 +22,43 @@ from ostraka.model import key_layouts
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
 
-MAX_SHARDED_KEYS: Final = 2000  # Keys that one deletion removes in a sharded keyspace.
+MAX_DELETED_KEYS: Final = 2000  # Keys that the last deletion removes.
 
 
 async def drop(client: AsyncClient, indexes: Indexes) -> None:
     """Delete all keys of a collection."""
     prefix = indexes.name.encode() + key_layouts.COLLECTION
-    if not client._calls.is_sharded:
-        try:
-            await client.delete(prefix=prefix)
-            return
-        except Refused as error:  # At the port of a keyspace, only this refusal shows that it is sharded.
-            if "delete smaller ranges" not in str(error):
-                raise
-    while (left := (await client.range(prefix=prefix, count_only=True)).count) > MAX_SHARDED_KEYS:
-        while left > MAX_SHARDED_KEYS and (deleted := await client.transactional(_shrink)(indexes)):
-            left -= deleted
+    while await _is_large(client, prefix):
+        after = None  # Without it, the server would pass over all deleted rows again in each step.
+        while after := await client.transactional(_shrink)(indexes, after):
+            pass
     await client.delete(prefix=prefix)
 
 
-async def _shrink(t: AsyncTransaction, indexes: Indexes) -> int:
-    """Delete some rows with their entries, or else some keys that belong to no row. Returns the number of keys."""
+async def _is_large(client: AsyncClient, prefix: bytes) -> bool:
+    keys = client.scan(prefix=prefix, page=MAX_DELETED_KEYS + 1, keys_only=True)  # A count would visit all keys.
+    return all([await anext(keys, None) for _ in range(MAX_DELETED_KEYS + 1)])
+
+
+async def _shrink(t: AsyncTransaction, indexes: Indexes, after: bytes | None) -> bytes | None:
+    """Delete the next rows with their entries, and return the last one's key. Without any rows, delete other keys."""
     name = indexes.name.encode()
     stored = await t._value(name + key_layouts.SCHEMA)
     try:
         schema = Schema(()) if stored is None else msgspec.json.decode(stored, type=Schema)
     except msgspec.DecodeError as error:
         raise Refused(f"{indexes.name}/@schema is damaged, or needs a newer client: {error}") from None
-    rows, _ = await next_step(t, indexes.row_prefix, None)
-    keys: list[bytes] = []
-    for row in rows:
-        writes = await indexes.writes_of(t, schema, row.key.removeprefix(indexes.row_prefix), None)
-        keys += [key for key, value in writes.items() if value is None]
-        if sum(map(len, keys)) >= STEP_BYTES:
+    last, size = None, 0
+    for row in (await next_step(t, indexes.row_prefix, after))[0]:
+        for key, value in (await indexes.writes_of(t, schema, row.key.removeprefix(indexes.row_prefix), None)).items():
+            if value is None:
+                t._set(key, None)
+                size += len(key)
+        last = row.key
+        if size >= STEP_BYTES:
             break
-    if not rows:
-        others, _ = await next_step(t, name + key_layouts.COLLECTION, None)
-        keys = [pair.key for pair in others if pair.key not in (name + key_layouts.SCHEMA, name + key_layouts.FORMS)]
-    for key in keys:
-        t._set(key, None)
-    return len(keys)
+    if last is None and after is None:
+        for pair in (await next_step(t, name + key_layouts.COLLECTION, None))[0]:
+            if pair.key not in (name + key_layouts.SCHEMA, name + key_layouts.FORMS):
+                t._set(pair.key, None)
+    return last

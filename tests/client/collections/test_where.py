@@ -181,6 +181,8 @@ def test_slips_raise_the_same_errors_with_and_without_an_index(orders):
         (lambda: orders.where(note=between(1, "z")), ValueError, "two values of one type"),
         (lambda: orders.where(at=between(MARCH, naive)), ValueError, "only one bound of at has a time zone"),
         (lambda: orders.where(state=["new", "paid"]), ValueError, r"whole list: give one value, or one_of"),
+        (lambda: orders.where(total="many"), ValueError, "only with a finite number"),
+        (lambda: orders.where(note=before(float("inf"))), ValueError, "only with a string, a number or a bool"),
         (lambda: orders.where(state=one_of("paid")), TypeError, r"one_of\(\['paid'\]\)"),
         (lambda: orders.where(total=at_least(1) and before(3)), TypeError, "can't be used with and"),
         (lambda: orders.where("state"), TypeError, "where takes keywords"),
@@ -321,7 +323,11 @@ def test_a_failing_function_deletes_nothing(orders):
     async def is_old(row):
         return False
 
-    for function, cause in [(is_old, TypeError), (lambda row: 1 / 0, ZeroDivisionError)]:
+    for function, cause in [
+        (is_old, TypeError),
+        (lambda row: (tag for tag in row.tags), TypeError),
+        (lambda row: 1 / 0, ZeroDivisionError),
+    ]:
         with pytest.raises(cause):
             orders.where(function).count()
         with pytest.raises(PartlyDeleted, match="delete has deleted 0 rows, and no others") as raised:

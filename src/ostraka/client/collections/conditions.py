@@ -142,7 +142,20 @@ def _spellings(field: SearchField, value: Any) -> list[bytes]:
             f"{field.name} can't be compared with a whole {type(value).__name__}: give one value, or one_of(values), "
             "or a function of the row"
         )
-    return spellings([field], (value,))
+    try:
+        return spellings([field], (value,))
+    except ValueError:
+        _require_key_value(field, field.stored_form(value))
+        raise
+
+
+def _require_key_value(field: SearchField, form: Any) -> None:
+    """The error of `encode_key` would speak of an index, which the field need not have."""
+    if _encoded(field, form) == _NO_KEY_VALUE:
+        expected = "a string, a number or a bool" if field.stored.kind == "json" else f"a finite {field.stored.kind}"
+        raise ValueError(
+            f"{field.name} can be compared only with {expected}: give one, or a function of the row"
+        ) from None
 
 
 def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> FieldTest:
@@ -151,12 +164,14 @@ def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> Fiel
             f"{field.name}={condition} has a bound that can't be compared with this field: "
             "give a value of its declared type, or a function of the row"
         )
-    form = field.stored_form(field.rounded_up(bound.value), is_bound=True)
+    rounded = field.rounded_up(bound.value)
+    form = field.stored_form(rounded, is_bound=True)
+    _require_key_value(field, form)
     encoded = encode_key([field.stored], [form])
     rank = _rank(field, encoded)
     # A bound that was rounded up, such as noon for a date, lies before this rank. No value equals it.
-    is_after_rank = bound.is_included == bound.is_upper and encoded == field.encode(bound.value)
-    edge = prefix_end(rank) if is_after_rank else rank
+    is_value = rounded is bound.value or encoded == field.encode(bound.value)
+    edge = prefix_end(rank) if is_value and bound.is_included == bound.is_upper else rank
     # The range ends with the values of the bound's type. So None is never in it.
     first, end = _NUMBERS if json_type(rank) == b"n" else (rank[:1], prefix_end(rank[:1]))
     low, high = (first, edge) if bound.is_upper else (edge, end)

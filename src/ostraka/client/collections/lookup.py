@@ -6,7 +6,7 @@ Evidence: tests/client/collections/test_where.py, tests/client/collections/test_
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic
@@ -379,6 +379,9 @@ def _accepts(functions: Sequence[Callable[[Any], object]], rows: Sequence[Any]) 
 
 def _truth_of(result: object) -> bool:
     if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError("a function of where must return True or False, not a coroutine: define it without async")
+        result.close()  # Otherwise Python would also warn that it was never awaited.
+    if isinstance(result, Awaitable | Iterator):  # These are always true.
+        raise TypeError(
+            f"a function of where has returned a {type(result).__name__}: return True or False, without async"
+        )
     return bool(result)

@@ -132,6 +132,14 @@ class Plan:
         return "; ".join(steps)
 
 
+class _Source(NamedTuple):
+    """An index, or the key (None)."""
+
+    declared: IndexSchema | None
+    fields: list[SearchField]
+    list_field: str | None  # The name of its field in a list.
+
+
 @dataclass
 class _Path:
     """The use of an index, or of the key, for a query."""
@@ -164,11 +172,12 @@ class Planner:
     def __init__(self, row_type: RowType[Any], indexes: Indexes) -> None:
         self._type: Final = row_type
         self._indexes: Final = indexes
-        self._key: Final = self._fields_of(None)
-        self._sources: Final = [(index, self._fields_of(index)) for index in (*indexes.declared, None)]
+        self._sources: Final = [self._source(index) for index in (*indexes.declared, None)]
+        self._key: Final = self._sources[-1].fields
 
-    def _fields_of(self, index: IndexSchema | None) -> list[SearchField]:
-        return [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
+    def _source(self, index: IndexSchema | None) -> _Source:
+        fields = [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
+        return _Source(index, fields, next((field.name for field in fields if field.is_multi), None))
 
     def _base_of(self, index: IndexSchema | None) -> bytes:
         return self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
@@ -179,8 +188,7 @@ class Planner:
         """The best plan. `avoids_sort`: an index that has the order is better than any other."""
         if any(test.values == frozenset() for test in query.tests):
             return Plan(None, ValueRanges(self._base_of(None), self._key, []), query.reverse, False, query)
-        paths = [path for index, fields in self._sources if (path := self._path(index, fields, query))]
-        best = max(paths, key=lambda path: (avoids_sort and path.has_order, _merit(path, query)))
+        best = self._best_path(query, avoids_sort)
         prefixes: list[tuple[bytes, ...]] = [()]
         for test in best.equal:
             prefixes = [(*prefix, value) for prefix in prefixes for value in sorted(test.values or ())]
@@ -191,11 +199,19 @@ class Planner:
         sorted_by = () if best.has_order else self._deciding(query.order or (), query)
         return Plan(best.index, ranges, query.reverse, repeats_rows, query, filters, query.functions, sorted_by)
 
-    def _path(self, index: IndexSchema | None, fields: Sequence[SearchField], query: Query) -> _Path | None:
-        """None if the index may lack selected rows."""
+    def _best_path(self, query: Query, avoids_sort: bool) -> _Path:
         tests = {test.field.name: test for test in reversed(query.tests)}
-        if any(field.is_multi and field.name not in tests for field in fields):  # An empty list gives no entry.
-            return None
+        # A row with an empty list has no entry. Only a condition on that list makes sure that it is not selected.
+        usable = [source for source in self._sources if source.list_field is None or source.list_field in tests]
+        narrowed = [] if avoids_sort else [source for source in usable if source.fields[0].name in tests]
+        paths = [self._path(source.declared, source.fields, tests, query) for source in narrowed or usable]
+        if len(paths) == 1:
+            return paths[0]
+        return max(paths, key=lambda path: (avoids_sort and path.has_order, _merit(path, query)))
+
+    def _path(
+        self, index: IndexSchema | None, fields: Sequence[SearchField], tests: Mapping[str, FieldTest], query: Query
+    ) -> _Path:
         equal: list[FieldTest] = []
         bounded = None
         ranges = 1
@@ -241,8 +257,7 @@ class Planner:
                 f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}: "
                 f"to select by a field, begin with where({min(unknown)}=…)"
             )
-        index = self._index_for(keywords["index"]) if "index" in keywords else None
-        fields = self._key if index is None else self._fields_of(index)
+        index, fields, list_field = self._source_for(keywords["index"]) if "index" in keywords else self._sources[-1]
         prefix, start, end = keywords.get("prefix", ()), keywords.get("start"), keywords.get("end")
         try:
             ranges = KeywordRanges(self._base_of(index), fields, prefix, start, end)
@@ -251,19 +266,20 @@ class Planner:
             raise
         if deletes:
             refuse_wide_deletion(keywords, fields, ranges)
-            refuse_unnamed_fields(keywords, fields, [others[0].name for _, others in self._sources[:-1]])
+            refuse_unnamed_fields(keywords, fields, [source.fields[0].name for source in self._sources[:-1]])
         else:
             refuse_idle_bounds(keywords, fields, ranges)
-        repeats_rows = any(field.is_multi for field in fields[ranges.fixed_count :])
+        repeats_rows = list_field is not None and any(field.is_multi for field in fields[ranges.fixed_count :])
         return Plan(index, ranges, keywords.get("reverse", False), repeats_rows)
 
-    def _index_for(self, names: Names) -> IndexSchema | None:
-        """The declared index that begins with these fields. None if the key does."""
+    def _source_for(self, names: Names) -> _Source:
+        """The index or the key that begins with these fields. They must include its list: see `_best_path`."""
         wanted = self._type.stored_names(names)
-        for index, fields in self._sources:
-            is_complete = not any(field.is_multi for field in fields[len(wanted) :])  # An empty list gives no entry.
-            if is_complete and tuple(field.stored.name for field in fields[: len(wanted)]) == wanted:
-                return index
+        for source in self._sources:
+            first = source.fields[: len(wanted)]
+            has_list = source.list_field is None or any(field.is_multi for field in first)
+            if has_list and tuple([field.stored.name for field in first]) == wanted:
+                return source
         raise ValueError(
             f"no index of {self._indexes.name} begins with {names!r}, in this order: add one to indexes=[…]"
         )

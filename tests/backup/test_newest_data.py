@@ -76,9 +76,8 @@ def test_a_script_gets_the_whole_backup_with_yes(tmp_path, is_shared):
         threading.Timer(15, late.resume).start()
         shown = cluster.run("backup", "restore", "--newest", "--yes")
         assert "--without" not in shown
-        until(
-            lambda: "lacks the bucket cart" in cluster.run("events", code=None), 20
-        )  # The other members get the event later.
+        # The other members get the event later.
+        until(lambda: "lacks the bucket cart" in cluster.run("events", code=None), 20)
         assert re.search(f"warning: .*lacks the bucket cart.*{newest.path} --incomplete`.*\n(.*\n)*the lost", shown)
         assert value_in(cluster) == b"before"
 

@@ -114,7 +114,7 @@ class AsyncMirror:
             raise Refused(f"this {type(self).__name__} has not read {self.prefix!r} yet: enter it with `async with`")
         if self._failure is not None:
             outdated = f"the copy of {self.prefix!r} gets no more updates ({self._failure})"
-            raise Refused(f"{outdated}: remove that cause, and create a new copy") from self._failure
+            raise Refused(f"{outdated}: fix that cause, and create a new copy") from self._failure
         return self.pairs
 
     async def __aexit__(self, *exception: object) -> None:

@@ -17,7 +17,9 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from inspect import isabstract
+from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -33,8 +35,8 @@ Steps = tuple[str | int, ...]
 
 SEQUENCES: Final = (list, tuple, deque)
 SETS: Final = (set, frozenset)
+ATOMS: Final = SCALARS | {Decimal, UUID, date, timedelta}
 
-_ATOMS: Final = SCALARS | {Decimal, UUID, date, timedelta}
 _EXTRAS: Final = "__pydantic_extra__"  # The attribute with the undeclared fields of a model that allows them.
 
 
@@ -104,19 +106,41 @@ def is_plainly_same(before: Any, after: Any) -> bool:
     kind = type(before)
     if kind is not type(after):
         return False
-    if kind in _ATOMS or before is after:
+    if kind in ATOMS or before is after:
         return before is after or bool(before == after)
     if kind is dict:
         before, after = [*before, *before.values()], [*after, *after.values()]
-    elif fields := fields_of(kind):  # A record's `==` may ignore fields.
-        names = (*fields, _EXTRAS)
-        get: Any = get_field if is_model(kind) else getattr  # `getattr` is faster.
-        before, after = [get(before, name, None) for name in names], [get(after, name, None) for name in names]
-    elif kind not in (list, tuple):
-        return kind is datetime and before.tzinfo is after.tzinfo and (before, before.fold) == (after, after.fold)
-    if _ATOMS.issuperset(kinds := [*map(type, before)]):
+    elif kind is datetime:
+        if before.tzinfo is after.tzinfo:
+            return bool(before == after and before.fold == after.fold)
+        return before.fold == after.fold and _is_same_time(before, after)  # Pydantic has its own class for offsets.
+    elif kind is not list and kind is not tuple:
+        if (contents_of := _contents_getter(kind)) is None:
+            return False
+        before, after = contents_of(before), contents_of(after)  # A record's `==` may ignore fields.
+    if ATOMS.issuperset(kinds := [*map(type, before)]):
         return kinds == [*map(type, after)] and bool(before == after)
     return len(before) == len(after) and all(map(is_plainly_same, before, after))
+
+
+@lru_cache(maxsize=1024)
+def _contents_getter(kind: Any) -> Callable[[Any], Sequence[Any]] | None:
+    """A function that gives a record's fields, and its undeclared ones. None: the class has no fields."""
+    if not (names := [*(fields_of(kind) or ())]):
+        return None
+    has_dict = is_model(kind)  # The attribute of a deprecated field would cause a warning.
+    if len(names) == 1:
+        names *= 2  # Otherwise the getter would return no tuple.
+    get_all = itemgetter(*names) if has_dict else attrgetter(*names)
+
+    def contents_of(record: Any) -> Sequence[Any]:
+        try:
+            fields = get_all(vars(record) if has_dict else record)
+        except (AttributeError, KeyError):  # A field may have no value.
+            fields = [get_field(record, name, None) for name in names]
+        return (*fields, getattr(record, _EXTRAS, None))
+
+    return contents_of
 
 
 def encode_corrections(found: Sequence[Difference]) -> bytes:
@@ -222,7 +246,7 @@ def _has_same_contents(before: Any, after: Any, types: Types, is_strict: bool) -
     if isinstance(after, (dict, *SEQUENCES)):
         return False
     if isinstance(before, datetime | time) and isinstance(after, datetime | time):
-        return (before.isoformat(), _zone(before)) == (after.isoformat(), _zone(after))
+        return _is_same_time(before, after)
     if hasattr(before, "tolist") and hasattr(after, "tolist"):  # Arrays of numpy are compared item by item.
         return bool(before.tolist() == after.tolist())
     if before == after or (before != before and after != after):  # NaN equals nothing.
@@ -248,6 +272,10 @@ def _as_json(value: Any) -> bytes:
     with suppress(TypeError, ValueError):
         return msgspec.json.encode(value, enc_hook=str)
     return repr(value).encode()
+
+
+def _is_same_time(one: datetime | time, other: datetime | time) -> bool:
+    return one.isoformat() == other.isoformat() and bool(_zone(one) == _zone(other))
 
 
 def _zone(moment: datetime | time) -> Any:

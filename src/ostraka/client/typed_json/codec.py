@@ -316,14 +316,24 @@ class Codec:
         return Decoded(value, may_vary)
 
     def read_plain(self, stored: list[bytes]) -> list[Any] | None:
-        """The values of `read`, faster. None unless the class has no code, and would write each as it is stored."""
-        if self._has_hooks or self._uses_pydantic or _CORRECTION in b"".join(stored):
+        """The values of `read`, faster. None unless the class has no hooks, and would write each as it is stored."""
+        if self.may_change_fields or self.has_tables or _CORRECTION in b"".join(stored):
             return None
+        values = []
         try:
-            values = [*map(msgspec.json.Decoder(self._annotation).decode, stored)]
-            return values if [*map(msgspec.json.encode, values)] == stored else None
-        except (TypeError, ValueError, RecursionError, msgspec.DecodeError):
+            parse: Callable[[bytes], Any] = self._parse
+            encode: Callable[[Any], bytes] = plain.encode
+            if not self._uses_pydantic:
+                parse, encode = msgspec.json.Decoder(self._annotation).decode, msgspec.json.encode
+            for data in stored:
+                values.append(value := parse(data))
+                if encode(value) != data:
+                    return None
+        except Exception as error:  # A serializer may raise anything.
+            if is_from_signal(error):
+                raise
             return None
+        return values
 
     def _put_back(self, stored: Node) -> Any:
         """The class's result, with the stored value in each field that the class has changed."""

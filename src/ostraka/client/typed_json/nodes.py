@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import repeat
 from typing import Any, Final
 
 import msgspec
 
 from ostraka.client.typed_json import plain
 from ostraka.model.declarations import DeclaredField, fields_of, is_model
-from ostraka.model.differences import SEQUENCES, SETS, Steps
-from ostraka.model.shapes import Shape, TooDeep, get_field
+from ostraka.model.differences import ATOMS, SEQUENCES, SETS, Steps
+from ostraka.model.shapes import field_names, get_field
+
+_COLLECTIONS: Final = SEQUENCES + SETS
 
 
 class Node:
@@ -53,7 +56,7 @@ class Node:
         if isinstance(value, dict) and isinstance(json, dict):
             for step, ((key, part), slot) in enumerate(zip(value.items(), json, strict=False)):
                 yield step, part, key if type(key) is str and key in json else slot
-        elif isinstance(value, SEQUENCES + SETS) and isinstance(json, list):
+        elif isinstance(value, _COLLECTIONS) and isinstance(json, list):
             yield from zip(range(len(value)), value, _positions(list(value), json), strict=False)
 
     def along(self, path: Steps) -> list[Node]:
@@ -89,8 +92,9 @@ def node_of(value: Any, deep: bool = False) -> Node:
     # Besides `omit_defaults`, msgspec omits the defaults of a dataclass that it has decoded without them.
     for _, record in root.records() if deep or may_omit_defaults(value) else [((), root)]:
         for name, field in record.fields.items() if not is_model(type(record.value)) else ():
-            part = getattr(record.value, name, msgspec.UNSET)
-            if field.stored_name not in record.json and part is not msgspec.UNSET:
+            if field.stored_name in record.json:
+                continue
+            if (part := getattr(record.value, name, msgspec.UNSET)) is not msgspec.UNSET:
                 record.json[field.stored_name] = msgspec.json.decode(plain.encode(part))
     return root
 
@@ -98,10 +102,27 @@ def node_of(value: Any, deep: bool = False) -> Node:
 def may_omit_defaults(value: Any) -> bool:
     """False if a value has no Struct with `omit_defaults`. This is much faster than a visit of its nodes."""
     try:
-        kinds = {kind for level in Shape(value).types for kind in level}
-    except (TooDeep, AttributeError):  # A field with `init=False` may have no value.
+        return _has_sparse_struct((value,))
+    except (RecursionError, AttributeError):  # A field with `init=False` may have no value.
         return True
-    return any(issubclass(kind, msgspec.Struct) and kind.__struct_config__.omit_defaults for kind in kinds)
+
+
+def _has_sparse_struct(values: Iterable[Any]) -> bool:
+    for value in values:
+        kind = type(value)
+        if kind in ATOMS:
+            continue
+        if names := field_names(kind):  # A model has none: pydantic writes all of its parts.
+            if isinstance(value, msgspec.Struct) and kind.__struct_config__.omit_defaults:
+                return True
+            parts: Iterable[Any] = map(getattr, repeat(value), names)
+        elif isinstance(value, dict):
+            parts = value.values()
+        else:
+            parts = value if isinstance(value, _COLLECTIONS) else ()
+        if _has_sparse_struct(parts):
+            return True
+    return False
 
 
 def _positions(items: list[Any], json: list[Any]) -> list[int]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from typing import Any
+from functools import lru_cache, partial
+from typing import Any, Final
 
 import msgspec
 
@@ -15,7 +15,9 @@ from ostraka.model.declarations import is_model
 
 def encode(value: Any) -> bytes:
     """The JSON of a value, without pydantic's aliases. Raises TypeError or ValueError."""
-    return msgspec.json.encode(value, enc_hook=_encode_other)
+    if _has_pydantic_method(type(value), "model_dump_json"):
+        return value.__pydantic_serializer__.to_json(value, by_alias=False, round_trip=True, warnings=False)  # type: ignore[no-any-return]
+    return _encode(value)
 
 
 def decode(data: bytes, annotation: Any) -> Any:
@@ -25,9 +27,22 @@ def decode(data: bytes, annotation: Any) -> Any:
 
 def decoder(annotation: Any, restores: bool = False) -> Callable[[bytes], Any]:
     """`decode` for many values of one type. `restores`: see `with_aliases`."""
-    if is_model(annotation):
-        return with_aliases(annotation, partial(annotation.model_validate_json, by_alias=False, by_name=True), restores)
-    return partial(msgspec.json.decode, type=annotation, dec_hook=partial(_decode_model, restores))
+    if not is_model(annotation):
+        return partial(msgspec.json.decode, type=annotation, dec_hook=partial(_decode_model, restores))
+    if _has_pydantic_method(annotation, "model_validate_json"):
+        return with_aliases(annotation, partial(_validate_json, annotation), restores)
+    return with_aliases(annotation, partial(annotation.model_validate_json, by_alias=False, by_name=True), restores)
+
+
+@lru_cache(maxsize=1024)
+def _has_pydantic_method(kind: Any, name: str) -> bool:
+    """True for a model that does not override this method. It only passes on many options, so it can be skipped."""
+    return is_model(kind) and [base.__module__ for base in kind.__mro__ if name in vars(base)] == ["pydantic.main"]
+
+
+def _validate_json(model: Any, data: bytes) -> Any:
+    # The validator is not kept, since `model_rebuild` replaces it.
+    return model.__pydantic_validator__.validate_json(data, by_alias=False, by_name=True)
 
 
 def _encode_other(value: Any) -> Any:
@@ -37,6 +52,9 @@ def _encode_other(value: Any) -> Any:
     if (real := real_value(value)) is not value:
         return real
     raise TypeError(f"JSON can't represent objects of type {type(value).__name__}")
+
+
+_encode: Final = msgspec.json.Encoder(enc_hook=_encode_other).encode
 
 
 def _decode_model(restores: bool, kind: type, plain: Any) -> Any:

@@ -326,6 +326,9 @@ def test_a_failing_function_deletes_nothing(orders):
     for function, cause in [
         (is_old, TypeError),
         (lambda row: (tag for tag in row.tags), TypeError),
+        (lambda row: row.state != one_of(["paid"]), TypeError),
+        (lambda row: not row.at == before(MARCH), TypeError),  # noqa: SIM201
+        (lambda row: row.total not in [at_least(1)], TypeError),
         (lambda row: 1 / 0, ZeroDivisionError),
     ]:
         with pytest.raises(cause):

@@ -42,6 +42,14 @@ class Condition:
     def __bool__(self) -> NoReturn:
         raise TypeError(f"{self} can't be used with and, or, not or if: write where(x=one).where(x=other)")
 
+    def __eq__(self, other: object) -> bool:
+        # Otherwise `row.state != one_of(…)` in a function would select all rows, also for a deletion.
+        if not isinstance(other, Condition):
+            raise TypeError(f"{self} can't be used with == or !=: in a function, use Python's in, not in, < and >")
+        return self is other
+
+    __hash__ = object.__hash__
+
 
 def between(first: Any, last: Any) -> Condition:
     """The condition `first <= value <= last`, for `where`."""

@@ -81,3 +81,8 @@ def test_a_default_that_differs_at_each_read_is_returned_only_once_it_is_stored(
         with pytest.raises(Refused, match=r"default differs at each read.*rewrite\(\)"):
             read()
     assert writer.get(2) == reader.get(2) == in_transaction()
+
+
+def test_the_list_of_collections_advises_a_prefix(cluster):
+    assert "give a --prefix" in cluster.run("rows", "--user", "ann:secret", code=1)
+    assert cluster.run("rows", "--user", "ann:secret", "--prefix", "tasks/") == "tasks\n"

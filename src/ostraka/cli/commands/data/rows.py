@@ -25,7 +25,7 @@ from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import KeyField, encode_key
 from ostraka.client.operations import span
 from ostraka.client.typed_json.corrections import without_corrections
-from ostraka.errors import ConfigurationError, OstrakaError, Refused
+from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, Refused
 from ostraka.model.key_layouts import COLLECTION, ROWS, SCHEMA
 from ostraka.text import printable_json
 
@@ -57,6 +57,8 @@ def rows(arguments: Sequence[str]) -> int:
         return asyncio.run(_run(options))
     except OstrakaError as error:
         code = print_error(error)
+        if isinstance(error, PermissionDenied) and options.collection is None:
+            print("ostraka: or name a collection, or give a --prefix that this user may read", file=sys.stderr)
     if "=" in "".join(options.key):
         print("ostraka: to select by an indexed field, give --where FIELD=VALUE", file=sys.stderr)
     return code

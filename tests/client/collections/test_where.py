@@ -134,6 +134,8 @@ def test_explain_names_the_index_the_filters_and_the_sort(client):
         assert selection.explain() == text
     many = orders.where(state=one_of(map(str, range(50))), at=one_of(MARCH + n * DAY for n in range(50)))
     assert many.explain() == f"{lookup_of_state}; filters by at"
+    two = client.collection("orders", Order, key="id", indexes=["state", "total"])
+    assert two.where(total=1, state="paid").explain() == "looks up total in the index (total); filters by state"
 
 
 @in_one_keyspace

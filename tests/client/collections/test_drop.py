@@ -12,7 +12,7 @@ import pytest
 from ostraka.client import unique
 from ostraka.client.collections import drop, indexes
 from ostraka.errors import AlreadyExists, NoSpace, NotExecuted, Refused
-from tests.client.collections.test_follow import client_of
+from tests.client.collections.one_member import client_of
 from tests.simulation.programs.transaction_programs import check_indexes
 from tests.virtual.cluster import virtual_cluster
 

@@ -12,9 +12,12 @@ import pytest
 from ostraka.client import AsyncClient, Restart
 from ostraka.client.collections import following
 from ostraka.errors import Refused
+from tests.client.collections.one_member import client as client
+from tests.client.collections.one_member import client_of
+from tests.client.collections.one_member import cluster as cluster
 from tests.conftest import CONSENSUS
 from tests.seeds import share
-from tests.virtual.cluster import virtual_cluster
+from tests.virtual.cluster import until, virtual_cluster
 
 pytestmark = pytest.mark.medium
 
@@ -77,25 +80,9 @@ def compact(client):
     time.sleep(6)  # A sharded keyspace keeps the events for five more seconds.
 
 
-@pytest.fixture
-def cluster(tmp_path, monkeypatch):
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch):
     monkeypatch.setattr(following, "BATCH_ROWS", 3)
-    with virtual_cluster(tmp_path, seed=1) as cluster:
-        cluster.found(1)
-        yield cluster
-
-
-def client_of(cluster, keyspace):
-    if keyspace != "default":
-        if CONSENSUS == "pbft":
-            pytest.skip("PBFT clusters have no sharded keyspaces")
-        cluster.run("keyspace", "create", keyspace, "--sharded", "--groups", "2", "--split", "orders/@row/p501")
-    return cluster.client(keyspace=keyspace)
-
-
-@pytest.fixture(params=["default", "sharded"])
-def client(cluster, request):
-    return client_of(cluster, request.param)
 
 
 @pytest.mark.parametrize("seed", range(share(3)))
@@ -128,6 +115,28 @@ def test_each_batch_leads_to_the_rows_of_its_revision(client, seed):
     client.put("other")
     consumer.catch_up(client, orders, follower)
     assert consumer.restarts == 4 and min(seen[True], seen[False]) > 10
+
+
+@pytest.mark.parametrize("keyspace", ["default", "sharded"])
+@pytest.mark.parametrize("seed", range(share(3)))
+def test_members_fail_while_a_consumer_follows(tmp_path, keyspace, seed):
+    with virtual_cluster(tmp_path, seed) as cluster:
+        members, rng, consumer = cluster.found(3), Random(seed), Consumer()
+        orders = orders_of(client := client_of(cluster, keyspace))
+        orders.put_many(map(Order, range(12)))
+        consumer.apply(next(follower := orders.follow()))
+        for step, member in enumerate(rng.sample(members, 3), 1):
+            orders.put_many(Order(number, -step) for number in rng.sample(range(12), 4))
+            member.kill()  # The consumer has not yet read these changes.
+            until(lambda: client.get_prefix(""))
+            orders.put_many(Order(number, step) for number in rng.sample(range(12), 4))
+            consumer.apply(next(follower))
+            if step == 2:  # The first member fails during the first copy, and the last one after it.
+                consumer.catch_up(client, orders, follower)
+            cluster.start()
+        client.put("other")
+        consumer.catch_up(client, orders, follower)
+        assert consumer.restarts == 1
 
 
 def test_a_first_copy_outlasts_the_history(client):
@@ -263,6 +272,43 @@ def test_a_row_that_does_not_fit_stops_the_consumer_until_it_is_corrected(cluste
     orders.put(PaidOrder(2, 7))
     consumer.catch_up(client, orders)
     assert consumer.restarts == 1
+
+
+@pytest.mark.parametrize("seed", range(share(3)))
+def test_rows_that_did_not_fit_leave_no_trace_once_they_are_replaced(client, seed):
+    rng, orders, copy, position, errors = Random(seed), orders_of(client, PaidOrder), {}, None, 0
+    orders.put_many(PaidOrder(number, 0) for number in range(12))
+    unfit = set()
+
+    def read():
+        nonlocal position
+        with orders.follow(position) as follower:
+            item = next(follower)
+        copy.update([] if isinstance(item, Restart) else item.changes)
+        position = item.position
+        return item
+
+    def replace(number, paid):
+        unfit.discard(number)
+        orders.put(PaidOrder(number, paid)) if paid % 2 else client.delete(keys[number])
+
+    keys = [pair.key for pair in client.scan(prefix="orders/@row/")]
+    for step in range(60):
+        unfit.add(number := rng.randrange(12))
+        client.put(keys[number], f'{{"id": {number}}}')
+        for number in rng.sample(sorted(unfit), rng.randint(0, len(unfit))):
+            replace(number, step)
+        try:
+            read()
+        except ValueError:
+            assert unfit
+            errors += 1
+    for number in sorted(unfit):
+        replace(number, number)
+    last = client.put("other").revision
+    while not ((batch := read()).is_complete and batch.revision >= last):
+        pass
+    assert [row for _, row in sorted(copy.items()) if row] == list(orders.scan()) and 0 < errors < 60
 
 
 def test_changes_that_wait_share_a_batch_and_a_transaction_is_never_divided(client):

@@ -10,8 +10,8 @@ from ostraka.client import AsyncClient, unique
 from ostraka.client.collections import many_keys
 from ostraka.errors import AlreadyExists, Conflict, PartlyStored, Refused
 from tests.client.collections.counting import counted_requests
-from tests.client.collections.test_follow import client as client
-from tests.client.collections.test_follow import cluster as cluster
+from tests.client.collections.one_member import client as client
+from tests.client.collections.one_member import cluster as cluster
 
 pytestmark = pytest.mark.medium
 

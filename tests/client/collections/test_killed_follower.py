@@ -51,6 +51,11 @@ def consumer():
     return ast.unparse(ast.parse(example).body[:-1]) + MAIN
 
 
+def rows_in(path):
+    with closing(sqlite3.connect(path)) as db:
+        return [Order(*row) for row in db.execute("SELECT * FROM orders ORDER BY id")]
+
+
 def test_the_copy_of_a_killed_consumer_equals_the_collection(client, endpoint, keyspace, tmp_path):
     rng, orders, is_done, seen = Random(1), client.collection("orders", Order, key="id"), threading.Event(), Counter()
     orders.put_many(Order(number, "ann") for number in range(ROWS))
@@ -77,10 +82,6 @@ def test_the_copy_of_a_killed_consumer_equals_the_collection(client, endpoint, k
             finally:
                 process.kill()
 
-    def copied():
-        with closing(sqlite3.connect(tmp_path / "copy.db")) as db:
-            return [Order(*row) for row in db.execute("SELECT * FROM orders ORDER BY id")]
-
     def check_saved_position():
         """The copy has exactly the rows that its position names, unless that revision is compacted."""
         with closing(sqlite3.connect(tmp_path / "copy.db")) as db:
@@ -89,7 +90,7 @@ def test_the_copy_of_a_killed_consumer_equals_the_collection(client, endpoint, k
         with suppress(Compacted):
             pairs = client.scan(prefix="orders/@row/", revision=at.revision)
             rows = [pair.value for pair in pairs if at.copied is None or pair.key <= b"orders/@row/" + at.copied]
-            assert copied() == [Order(**json.loads(row)) for row in rows]
+            assert rows_in(tmp_path / "copy.db") == [Order(**json.loads(row)) for row in rows]
             seen["compared"] += 1
 
     writers = [threading.Thread(target=write, args=[Random(seed)]) for seed in range(2)]
@@ -110,5 +111,5 @@ def test_the_copy_of_a_killed_consumer_equals_the_collection(client, endpoint, k
             writer.join()
     last = client.put("other").revision
     run_until(lambda _, revision, is_complete: is_complete == "True" and revision >= last)
-    assert copied() == list(orders.scan()) and seen["compared"], seen
+    assert rows_in(tmp_path / "copy.db") == list(orders.scan()) and seen["compared"], seen
     print(seen)

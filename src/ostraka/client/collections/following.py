@@ -233,13 +233,13 @@ class AsyncFollower(Generic[Row]):
             try:
                 row = (await self._reader.row(pair.key, pair.value))[0] if pair.version else None
             except ValueError as error:
+                # The history can't be corrected, so an error for a replaced row would stop this consumer forever.
+                # The replacement follows as an event, since the position has now reached this key.
                 current = await self._client.get(pair.key)
                 if current is not None and current.mod_revision == pair.mod_revision:
                     raise ValueError(
                         f"{error}. Correct the row or the class, and resume at the last position"
                     ) from None
-                # The history can't be corrected, so an error would stop this consumer forever.
-                log.warning("the follower of %s skips a row that a later change replaces: %s", self._name, error)
             else:
                 changes.append((row_key(self._reader, pair.key), row))
         at = replace(self._at, revision=revision, copied=copied)

@@ -121,25 +121,28 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
 def key_as_text(encoded: bytes) -> str:
     """An encoded key for a message, as a program would give it to `get`."""
     try:
-        texts = [_value_as_text(part) for part in encoded.decode().split("#")[:-1]]
+        values = [decode_value(part) for part in encoded.split(b"#")[:-1]]
     except (ArithmeticError, ValueError):
-        texts = []
-    if not texts:  # A plain put has written it.
+        values = []
+    if not values:  # A plain put has written it.
         return repr(encoded)
+    texts = [f"{value:f}" if isinstance(value, Decimal) else repr(value) for value in values]
     return texts[0] if len(texts) == 1 else f"({', '.join(texts)})"
 
 
-def _value_as_text(encoded: str) -> str:
-    tag, _, rest = encoded.partition(":")
+def decode_value(encoded: bytes) -> str | bool | Decimal:
+    """One value of a row's key, given without its `#`. A time stays text. Raises ArithmeticError or ValueError."""
+    text = encoded.decode()
+    if is_negative := text.startswith("m"):
+        text = "p" + text[1:-1].translate(_COMPLEMENT)
+    tag, _, rest = text.partition(":")
     if tag in ("s", "t"):
-        return repr(unquote(rest))
+        return unquote(rest)
     if tag == "b":
-        return repr(rest == "1")
+        return rest == "1"
     if tag == "n":
-        return "0"
-    if tag.startswith("m"):
-        return "-" + _value_as_text("p" + encoded[1:-1].translate(_COMPLEMENT))
-    return f"{Decimal(f'{rest[:1]}.{rest[1:]}e{int(tag[1:]) - EXPONENT_BIAS}'):f}"
+        return Decimal(0)
+    return Decimal(f"{'-' * is_negative}{rest[:1]}.{rest[1:]}e{int(tag[1:]) - EXPONENT_BIAS}")
 
 
 def in_order(encoded: bytes, parse: Callable[[str], Any]) -> bytes:

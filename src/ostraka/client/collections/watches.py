@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, Generic, Self
-from urllib.parse import unquote
 
-from ostraka.client.collections.keys import key_as_text
+from ostraka.client.collections.keys import TIME, decode_value
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.search_fields import SearchField
@@ -107,17 +106,12 @@ def row_key(reader: RowReader[Any], stored_key: bytes) -> Any:
 
 def _value_of(field: SearchField, encoded: bytes) -> Any:
     """An encoded value with the type of its field. It stays as JSON has it if that type would find another key."""
-    tag, _, text = encoded[:-1].decode().partition(":")
-    value: Any
-    if tag == "s":
-        value = unquote(text)
-    elif tag == "t":
-        value = datetime.fromisoformat(text).replace(tzinfo=UTC)
-    elif tag == "b":
-        value = text == "1"
-    elif (value := Decimal(key_as_text(encoded))) == int(value):
+    value: Any = decode_value(encoded[:-1])
+    if encoded.startswith(TIME):
+        value = datetime.fromisoformat(value).replace(tzinfo=UTC)
+    elif isinstance(value, Decimal) and value == int(value):
         value = int(value)
-    elif value == Decimal(str(float(value))):
+    elif isinstance(value, Decimal) and value == Decimal(str(float(value))):
         value = float(value)
     with suppress(ValueError):
         if field.encode(typed := field._typed(value)) == encoded:

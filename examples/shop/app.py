@@ -3,21 +3,24 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from typing import Literal
 from uuid import UUID, uuid4
 
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
-from pydantic import NonNegativeInt, PositiveInt
+from pydantic import AwareDatetime, NonNegativeInt, PositiveInt
 
-from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction
+from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction, at_least, before
 from ostraka.errors import AlreadyExists, OstrakaError, Undone
 from ostraka.recipes import AsyncElection, AsyncItem, AsyncQueue, Impossible, Saga, Step
 
 TTL = 3  # Seconds after the death of a replica until the others continue its work.
 CARD_LIMIT = 10_000  # Cents. The bank declines larger payments.
+PAGE_SIZE = 20
+
+State = Literal["reserved", "paid", "cancelled"]
 
 
 @dataclass
@@ -38,7 +41,14 @@ class Purchase:
 @dataclass
 class Order(Purchase):
     cents: int
-    state: Literal["reserved", "paid", "cancelled"] = "reserved"
+    state: State = "reserved"
+    at: datetime = field(default_factory=lambda: datetime.now(UTC))
+
+
+@dataclass
+class OrderList:
+    count: int  # Of all pages.
+    orders: list[Order]
 
 
 @dataclass
@@ -57,7 +67,7 @@ class Mail:
 
 client = AsyncClient()  # The client reads OSTRAKA_CLIENT_CONFIG or OSTRAKA_ENDPOINTS.
 products = client.collection("products", Product, key="name")
-orders = client.collection("orders", Order, key="id", indexes=["customer"])
+orders = client.collection("orders", Order, key="id", indexes=["customer", "at", ("state", "at"), ("product", "at")])
 # A simulated bank, outside of our transactions.
 payments = client.collection("payments", Payment, key="request")
 outbox = client.collection("outbox", Mail, key="id")
@@ -70,9 +80,8 @@ async def reserve(step: Step[Purchase], t: AsyncTransaction) -> int:
     product = await products.within(t).get(step.data.product)
     if product is None or product.stock < step.data.quantity:
         raise Impossible("not in stock")
-    product.stock -= step.data.quantity
     order = Order(**asdict(step.data), cents=product.cents * step.data.quantity)
-    await products.within(t).put(product)
+    await products.within(t).update(product.name, stock=product.stock - order.quantity)
     await orders.within(t).insert(order)
     return order.cents
 
@@ -80,9 +89,8 @@ async def reserve(step: Step[Purchase], t: AsyncTransaction) -> int:
 @reserve.undo
 async def cancel(step: Step[Purchase], t: AsyncTransaction) -> None:
     if product := await products.within(t).get(step.data.product):
-        product.stock += step.data.quantity
-        await products.within(t).put(product)
-    await orders.within(t).put(Order(**asdict(step.data), cents=step.result, state="cancelled"))
+        await products.within(t).update(product.name, stock=product.stock + step.data.quantity)
+    await orders.within(t).update(step.data.id, state="cancelled")
     await mails.put(str(step.data.id), transaction=t)
 
 
@@ -101,7 +109,7 @@ async def refund(step: Step[Purchase]) -> None:
 
 @checkout.step
 async def confirm(step: Step[Purchase], t: AsyncTransaction) -> None:
-    await orders.within(t).put(Order(**asdict(step.data), cents=step.results["reserve"], state="paid"))
+    await orders.within(t).update(step.data.id, state="paid")
     await mails.put(str(step.data.id), transaction=t)
 
 
@@ -118,7 +126,7 @@ async def report_nightly(leadership: AsyncLeadership) -> None:
     while True:
         key = f"revenue/{datetime.now(UTC).date()}"
         if await client.get(key) is None:
-            cents = sum([order.cents async for order in orders.scan() if order.state == "paid"])
+            cents = sum([order.cents async for order in orders.where(state="paid")])
             async with client.transaction() as t:
                 await t.require(leadership)
                 await t.put(key, str(cents))
@@ -157,3 +165,28 @@ async def buy(purchase: Purchase) -> Order | None:
 @app.get("/orders")
 async def orders_of(customer: str) -> list[Order]:
     return await orders.find(customer=customer)
+
+
+@app.get("/admin/orders")
+async def list_orders(
+    state: State | None = None,
+    product: str | None = None,
+    since: AwareDatetime | None = None,
+    until: AwareDatetime | None = None,
+    min_cents: int | None = None,
+    offset: NonNegativeInt = 0,
+) -> OrderList:
+    """A page of the orders that pass all given filters, newest first."""
+    selection = orders.where().order_by("at", reverse=True)
+    if state is not None:
+        selection = selection.where(state=state)
+    if product is not None:
+        selection = selection.where(product=product)
+    if since is not None:
+        selection = selection.where(at=at_least(since))
+    if until is not None:
+        selection = selection.where(at=before(until))
+    if min_cents is not None:
+        selection = selection.where(cents=at_least(min_cents))
+    page = await selection.page(PAGE_SIZE, offset=offset)
+    return OrderList(await selection.count(), page.items)

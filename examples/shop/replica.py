@@ -8,6 +8,7 @@ import sys
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from urllib.parse import urlencode
 
 FIRST_VERSION = Path(__file__).parent
 
@@ -31,6 +32,13 @@ class Replica:
     def close(self):
         self.kill()
         self.socket.close()
+
+    def get(self, path, **query):
+        """The status and the body of the answer."""
+        with closing(HTTPConnection(*self.socket.getsockname(), 60)) as connection:
+            connection.request("GET", f"{path}?{urlencode(query)}")
+            response = connection.getresponse()
+            return response.status, json.load(response)
 
     def post(self, path, **body):
         """The status of the answer. None: there is none."""

@@ -7,13 +7,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from random import Random
 from uuid import UUID, uuid4
 
 import pytest
 
 from ostraka.recipes import Queue
-from shop.app import Mail, Order, Payment, Product, Purchase, checkout
+from shop.app import PAGE_SIZE, Mail, Order, Payment, Product, Purchase, checkout
 from shop.replica import FIRST_VERSION, Replica
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ostraka_environment")]  # Replicas get their own address.
@@ -27,7 +28,6 @@ async def invoice(step: Step[Purchase], t: AsyncTransaction) -> None:
     await t.put(f"invoices/{step.data.id}", step.data.note)
 """
 SECOND_VERSION = {
-    "import asdict, dataclass": ", field",
     "    quantity: PositiveInt\n": '    note: str = field(default="", kw_only=True)\n',
     '= "reserved"\n': "    buyer: str | None = None\n",
     "Order(**asdict(step.data),": " buyer=step.data.customer,",
@@ -113,6 +113,31 @@ def test_stock_orders_payments_and_mails_agree(ostraka_cluster, replicas):
             await_orders(replica)
             ostraka_cluster.restart()
     require_agreement(ostraka_cluster.client(timeout=30), statuses)  # The last member is still starting.
+
+
+@pytest.mark.parametrize("replicas", [1], indirect=True)
+def test_the_admin_list_filters_counts_and_pages(ostraka_cluster, replicas):
+    rng, now = Random(0), datetime.now(UTC)
+    newest_first = [
+        Order(uuid4(), "ann", rng.choice([*STOCK]), 1, rng.randrange(10), state, now - timedelta(hours=age))
+        for age, state in enumerate(["paid", "paid", "cancelled"] * PAGE_SIZE)
+    ]
+    ostraka_cluster.client(timeout=30).collection("orders", Order, key="id").put_many(newest_first)
+
+    def check(expected, offset=0, **filters):
+        status, listed = replicas[0].get("/admin/orders", offset=offset, **filters)
+        assert (status, listed["count"]) == (200, len(expected))
+        page = expected[offset : offset + PAGE_SIZE]
+        assert [UUID(order["id"]) for order in listed["orders"]] == [order.id for order in page]
+
+    check(newest_first)
+    check([order for order in newest_first if order.state == "paid"], state="paid", offset=PAGE_SIZE + 5)
+    check([order for order in newest_first if order.product == "cups"], product="cups")
+    dates = {"since": newest_first[30].at, "until": newest_first[3].at}
+    check(newest_first[4:31], offset=10, **dates)
+    large = [order for order in newest_first[4:31] if order.state == "paid" and order.cents >= 5]
+    check(large, state="paid", min_cents=5, **dates)
+    assert replicas[0].get("/admin/orders", since="2026-03-01T12:00")[0] == 422  # It has no time zone.
 
 
 @pytest.fixture

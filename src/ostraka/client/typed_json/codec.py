@@ -242,7 +242,7 @@ class Codec:
             json, old_json = msgspec.json.decode(data), msgspec.json.decode(stored)
         except (ValueError, msgspec.DecodeError):
             return data
-        if isinstance(json, dict) and _is_flat_within(old_json, json):
+        if isinstance(json, dict) and _is_within(old_json, json):
             return data
         old = None
         with suppress(ValueError):
@@ -496,9 +496,11 @@ def _only_records(stored: Any, new: Node) -> Any:
     return stored | {part.slot: _only_records(stored.get(part.slot), part) for part in new.parts.values()}
 
 
-def _is_flat_within(old: Any, new: dict[str, Any]) -> bool:
-    """A quick proof that stored JSON has no unknown fields."""
-    return isinstance(old, dict) and old.keys() <= new.keys() and {dict, list}.isdisjoint(map(type, old.values()))
+def _is_within(old: Any, new: dict[str, Any]) -> bool:
+    """A quick proof that new JSON loses no stored field: it has each key, with the same objects and lists."""
+    if not (isinstance(old, dict) and old.keys() <= new.keys()):
+        return False
+    return all(new[key] == part for key, part in old.items() if isinstance(part, dict | list))
 
 
 def _allowed_keys(kind: Any) -> set[str]:

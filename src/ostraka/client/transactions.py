@@ -233,6 +233,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
         self._loaded: Final[dict[bytes, KeyValue | None]] = {}  # Pairs of the snapshot that are not yet read.
         self._mapping: tuple[tuple[str, str], ...] = ()  # The metadata of `_load_with_first_read`.
+        self._maps_pages = False  # True if the later pages of its scans have that metadata, too.
         self._afterwards: Final[dict[bytes, Any]] = {}  # Writes of collections that follow a successful end, by key.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
@@ -678,17 +679,18 @@ class AsyncTransaction(AsyncBasicKV):
     async def _read_snapshot(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool = False) -> Any:
         if query.key in self._granted and query == etcd.RangeRequest(key=query.key):
             return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
-        metadata = UNCOUNTED if is_page else ()
+        mapping = self._mapping if not self._snapshot or (is_page and self._maps_pages) else ()
+        metadata = (*UNCOUNTED, *mapping) if is_page else mapping
         read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=metadata)
         if not self._snapshot:
             # Inline, only a signal's handler can read meanwhile, and it would wait for the lock forever.
             async with nullcontext() if is_inline() else self._first_read:
-                reply: Any = None if self._snapshot else await read(metadata=(*metadata, *self._mapping))
+                reply: Any = None if self._snapshot else await read()
                 if not self._snapshot:
                     self._snapshot = reply.header.revision
                     self._attempts.first_revision = self._attempts.first_revision or self._snapshot
-                    if self._mapping:
-                        self._loaded.update({pair.key: key_value(pair) for pair in mapped_pairs(reply)})
+                    if mapping:
+                        self._load_mapped(reply)
                     return reply
         query.revision = self._snapshot
         try:
@@ -704,7 +706,12 @@ class AsyncTransaction(AsyncBasicKV):
                 "run it again, with less time after its first read"
             ) from None
         reply.header.revision = self._snapshot
+        if mapping:
+            self._load_mapped(reply)
         return reply
+
+    def _load_mapped(self, reply: Any) -> None:
+        self._loaded.update({pair.key: pair for pair in map(key_value, mapped_pairs(reply))})
 
     def _check_open(self) -> None:
         if not self._open:

@@ -101,6 +101,45 @@ def test_later_pages_show_the_revision_of_the_mapped_one(monkeypatch):
         assert [first, *[row async for row in scan]] == ROWS
 
 
+def test_each_page_of_a_scan_takes_one_request_also_after_other_writes(monkeypatch):
+    monkeypatch.setattr(lookup, "READ_ROWS", 4)
+
+    @run
+    async def _(client, bookings):
+        async def rest():
+            return [row async for row in scan]
+
+        scan = bookings.scan(index="guest")
+        await anext(scan)
+        await bookings.insert(Booking(10, "ann"))
+        assert await with_requests(client, rest()) == (ROWS[1:], ["Range", "Range"])
+
+
+def test_a_hook_runs_once_for_a_row_and_not_far_ahead_of_the_program():
+    seats = []
+
+    @dataclass
+    class Hooked(Booking):
+        def __post_init__(self):
+            seats.append(self.seat)
+
+    @run
+    async def _(client, bookings):
+        scan = client.collection("bookings", Hooked, key="seat").scan()
+        assert [(await anext(scan)).seat for _ in range(2)] == seats == [0, 1]
+        assert [0, 1, *[row.seat async for row in scan]] == seats == list(range(10))
+
+
+def test_a_scan_gives_all_rows_before_one_that_does_not_fit():
+    @run
+    async def _(client, bookings):
+        await client.put((await client.get_prefix("bookings/@row/")).kvs[6].key, '{"seat":"x"}')
+        scan = bookings.scan()
+        assert [await anext(scan) for _ in range(6)] == ROWS[:6]
+        with pytest.raises(ValueError, match="no valid Booking"):
+            await anext(scan)
+
+
 def test_a_row_that_was_deleted_without_its_entry_is_noticed():
     @run
     async def _(client, bookings):

@@ -80,7 +80,7 @@ def test_no_key_of_a_later_revision_is_sent(world):
     revision = read(world, index()).header.revision
     assert mapped(world, index(revision=revision)) == ALL
     do(world, Put(b"row/1", b"later"), DeleteRange(b"row/2"))
-    assert mapped(world, index(revision=revision)) == {}
+    assert mapped(world, index(revision=revision)) == {b"schema": b"s"}
     assert mapped(world, index()) == {b"schema": b"s", b"row/1": b"later"}
 
 

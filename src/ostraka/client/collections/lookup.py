@@ -22,6 +22,7 @@ from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
+from ostraka.client.signals import is_from_signal
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.client.typed_json.nodes import node_of
 from ostraka.errors import Refused
@@ -56,6 +57,7 @@ class Lookup(Generic[Row]):
         self._reader: Final = collection._reader
         self._own: Final = collection._transaction
         self._wrap: Final = wrap
+        self._taken = 0  # The rows from `_complete_rows` so far.
         self.plan: Final = plan
 
     # ---- Results -----------------------------------------------------------------------------------------------------
@@ -281,12 +283,36 @@ class Lookup(Generic[Row]):
         if self._own is None and (rows := self._collection._type.read_plain([data or b"" for _, _, data in found])):
             yield rows
             return
-        for _, key, stored in found:
+        done = 0
+        while self._own is None and done < len(found):
+            # The class's code may be slow. So it runs ahead for at most as many rows as the program has taken.
+            wanted = found[done : done + max(self._taken, 1)]
+            if rows := self._complete_rows(wanted):
+                done += len(rows)
+                self._taken += len(rows)
+                yield rows
+            if len(rows) < len(wanted):
+                break
+        for _, key, stored in found[done:]:
             is_written = key in t._writes
             if (data := await t._value(key) if is_written else self._existing(stored)) is not None:
                 row, completed = await self._reader.row(key, data, t)
                 if (completed == data and not is_written) or await self._is_still_selected(key, completed):
                     yield [row]
+
+    def _complete_rows(self, found: list[Found]) -> list[Row]:
+        """The first of these rows, up to one that needs a request or has an error."""
+        rows = []
+        try:
+            for _, key, stored in found:
+                row, is_final = self._collection._type.read(key, self._existing(stored))
+                if not is_final:
+                    break
+                rows.append(row)
+        except Exception as error:  # The program gets the earlier rows first. Then this one is read again.
+            if is_from_signal(error):
+                raise
+        return rows
 
     async def _is_still_selected(self, key: bytes, data: bytes) -> bool:
         plan = self.plan
@@ -311,6 +337,7 @@ class Lookup(Generic[Row]):
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index, ranges):
                 await self._check_values(t)
                 self._t = self._view = t
+                t._maps_pages = not ranges.is_sorted_by_client  # Otherwise the rows would pile up before their use.
                 return entries
         return await self.open_checked(after, page)
 

@@ -78,6 +78,11 @@ class Ranges:
         }
         self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
 
+    @property
+    def is_sorted_by_client(self) -> bool:
+        """True if a scan reads many keys before it gives the first one, and may leave out some."""
+        return bool(self._ranked)
+
     def null_prefixes(self, position: int) -> list[bytes]:
         """The prefixes of the keys that have null in this field, where the selection compares it or begins with it."""
         raise NotImplementedError

@@ -36,12 +36,14 @@ def pack_mapped_keys(rpc: Rpc, response: bytes, revision: int) -> bytes:
     if prefetcher is not None and is_cold and prefetcher.probe(partial(member.query, query)):
         return b""  # The client's own request lets a thread wait for the disk.
     current = member.query(query)
-    if current is None or current[0] != revision:
+    if current is None or current[0] < revision:
         return b""
     pairs: list[KeyValue] = []
     bytes_left = MAX_MAPPED_BYTES
     for row in filter(None, current[1]):
         pair = decode_pair(row)
+        if pair.mod_revision > revision:  # It has changed since then.
+            continue
         bytes_left -= len(pair.key) + len(pair.value)
         if bytes_left < 0:
             break
@@ -56,6 +58,6 @@ def _readable_keys(rpc: Rpc, response: bytes) -> list[bytes]:
     except ValueError:
         raise CallRefused(INVALID_MAPPING) from None
     pairs = etcd.RangeResponse.FromString(response).kvs[: MAX_MAPPED_KEYS - 1]
-    keys = [additional_key, *(prefix + pair.value for pair in pairs)]
+    keys = [additional_key] + [prefix + pair.value for pair in pairs]
     access = rpc.member.access
-    return [key for key in keys if access.read_refusal(rpc.call, key) is None]
+    return [key for key in keys if access.read_refusal(rpc.call, key) is None] if access.enabled else keys

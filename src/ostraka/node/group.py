@@ -87,6 +87,7 @@ class Group(Driver):
         self._flusher: Final = flusher
         self.table = self._open_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
         self.engine: Engine  # Set by `begin`.
+        self._lone_read_index: Callable[[], Index | None] | None = None
         self.priority: LeaderPriority  # Set by `begin`.
         self._withdrawals: Withdrawals  # Set by `begin`.
         self.certificates: Certificates  # Set by `begin`.
@@ -140,6 +141,7 @@ class Group(Driver):
         self.eras.load(self.table, self.meta.index)
         self.snapshots.drop_leftovers()
         self.engine = restore(self.meta)
+        self._lone_read_index = getattr(self.engine, "lone_read_index", None)  # Only Raft has it.
         self.priority = LeaderPriority(self.engine, self.ids)
         held_tokens = getattr(self.engine, "held_tokens", tuple)  # It is optional for users' engines.
         self._withdrawals = Withdrawals(self.requests.requesters, held_tokens)
@@ -187,6 +189,20 @@ class Group(Driver):
         if since is None or not self.read_waiters.join(since, ready):
             self.read_waiters.new.append(ready)
             self._turns.schedule(self)
+
+    def is_current_alone(self) -> bool:
+        """True if local reads are linearizable now without `read_index`, because this leader is the only member.
+
+        The applied configuration can't tell that: a later one in the log may have more members. So the engine decides.
+        Its index must be applied, too. A member that was just removed may have applied and shown more than this one.
+        Events that wait in the inbox don't matter: they could as well have arrived after the read.
+        """
+        ask = self._lone_read_index
+        index = None if ask is None else ask()
+        if index is None or index > self.meta.index:
+            return False
+        # The engine learns of a failed disk or a lost log only in its next step.
+        return self._host.failed is None and not self.read_waiters.is_behind
 
     def catch_up(self) -> None:
         """Treat the applied state as outdated, and request read indexes until it is current: see `ReadWaiters`."""

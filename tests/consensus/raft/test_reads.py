@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from ostraka.consensus.raft import reads
 from ostraka.consensus.raft.messages import Append, Appended, PreVoteResponse, ReadIndexRequest, ReadIndexResponse, Vote
 from ostraka.model.effects import Commit, Discarded, ReadAt, Rejected, Save, Why
-from ostraka.model.events import LinkDown, Read
+from ostraka.model.events import ChangeMembers, LinkDown, Read
 from ostraka.model.ids import ORIGIN, Position
 from ostraka.model.requests import Entry, Members
 
@@ -74,6 +75,19 @@ def test_a_single_voter_confirms_itself() -> None:
     lone.save()
     lone.do(Read((1,)))
     assert lone.all(ReadAt) == [ReadAt((1,), 1)]
+
+
+def test_only_a_leader_without_peers_knows_its_read_index_at_once() -> None:
+    assert reads.lone_read_index(Lone().lead().replica) is None
+    lone = Lone(logged(1, 1, 1), members=Members((1,)))
+    assert reads.lone_read_index(lone.replica) is None
+    lone.wake()
+    lone.save()
+    assert lone.replica.leading and reads.lone_read_index(lone.replica) is None, "the old entries may be committed"
+    lone.save()
+    assert reads.lone_read_index(lone.replica) == 3
+    lone.do(ChangeMembers(1, Members((1, 2))))
+    assert lone.replica.commit == 3 and reads.lone_read_index(lone.replica) is None, "a configuration counts at once"
 
 
 def test_a_followers_reads_of_one_turn_share_one_request() -> None:

@@ -37,7 +37,7 @@ from ostraka.model import events
 from ostraka.model.effects import Effect, Why
 from ostraka.model.engine import Status
 from ostraka.model.events import Event, Message
-from ostraka.model.ids import Instant, NodeId
+from ostraka.model.ids import Index, Instant, NodeId
 from ostraka.model.requests import Batch, Members
 
 
@@ -108,6 +108,9 @@ class RaftEngine(Replica):
             configured=self.configurations[0][0],
             recovering_log=self.recovering_log,
         )
+
+    def lone_read_index(self) -> Index | None:
+        return reads.lone_read_index(self)
 
     # These methods are called by the shared rules: see `BaseReplica`.
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from ostraka.consensus.pending_requests import refusal_reason
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.raft import delayed_followers, leader_lease, new_entries, replication
 from ostraka.consensus.raft.messages import ReadIndexRequest, ReadIndexResponse
@@ -84,6 +85,18 @@ def confirm(replica: Replica, role: Leader) -> None:
         role.heartbeat_due = True
         if leader_lease.needs_renewal(replica, role):
             new_entries.append_noop(replica, role)
+
+
+def lone_read_index(replica: Replica) -> Index | None:
+    """The read index of a leader that is the only member: its commit index. None: a read must ask as usual.
+
+    A round would give the same result without a message, since this replica alone is the quorum of `confirm`. As there,
+    the latest configuration in the log counts, and the leader's no-op must be committed. (Thesis §6.4, step 1)
+    """
+    role = replica.role
+    if replica.peers or not isinstance(role, Leader) or refusal_reason(replica) is not None:
+        return None
+    return replica.commit if replica.commit >= role.first else None
 
 
 def reply(replica: Replica, requests: Mapping[NodeId, tuple[int, int]], index: Index) -> None:

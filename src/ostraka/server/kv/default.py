@@ -177,7 +177,7 @@ class DefaultKV(KeyspaceKV):
         if read.query is None and not read.revision:
             if self._levels.is_recent(rpc.level, read.serializable):
                 self._points.add(rpc, read, None)
-                if not rpc.flow.account.cap:
+                if (read.serializable or rpc.level is not None) and not rpc.flow.account.cap:
                     rpc.call.allow_batches(self._answer_batch)
                 return None
             if rpc.level is None or rpc.level.consistency is Consistency.LINEARIZABLE:

@@ -101,7 +101,9 @@ class Levels:
 
     def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
         """True if a read need not wait."""
-        return serializable if level is None else self._reads.is_served(level)
+        if level is None:
+            return serializable or self.member.group.is_current_alone()
+        return self._reads.is_served(level)
 
     def when_recent(
         self, rpc: Rpc, serializable: bool, read: Callable[[Rpc, Any], None], query: Range | Txn

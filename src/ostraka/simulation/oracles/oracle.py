@@ -226,6 +226,9 @@ class Oracle:
             world.counts["damage repaired"] += 1
         if not is_member:
             return
+        assert not group.is_current_alone() or group.applied == self.length, (
+            f"n{node} would read without a read index after entry {group.applied}, but {self.length} are executed"
+        )
         now = (*self._engine_oracle.state(group.engine), group.applied)
         if now == self._seen.get(node):
             return  # Most turns change no checked value.

@@ -5,14 +5,16 @@ from __future__ import annotations
 import gc
 import threading
 import tracemalloc
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from ostraka.client import AsyncClient, after, at_least, at_most, before, between, one_of, unique
 from ostraka.client.collections import lookup
+from ostraka.client.collections.indexes import Indexes
 from ostraka.errors import Conflict, PartlyDeleted, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -158,6 +160,20 @@ def test_an_indexed_selection_takes_the_requests_of_the_keywords(client, monkeyp
         with counted_requests(client) as old_requests:
             old()
         assert new_requests == old_requests and len(new_requests) <= 2
+
+
+@in_one_keyspace
+def test_a_row_is_not_read_again_for_each_value_of_its_list(client, monkeypatch):
+    monkeypatch.setattr(lookup, "READ_ROWS", 10)
+    orders = client.collection("orders", Order, key="id", indexes=["tags"])
+    orders.put_many(replace(row, tags=[f"t{n}" for n in range(30)]) for row in ROWS[:3])
+    tagged = orders.where(tags=at_least("t"))
+    counted_entries = mock.patch.object(Indexes, "entries", autospec=True, side_effect=Indexes.entries)
+    with counted_requests(client) as requests, counted_entries as entries:
+        assert ids(tagged) == [0, 1, 2]
+    assert entries.call_count == 3 and len(requests) <= 9 + 2  # The later pages of entries need no rows.
+    monkeypatch.setattr(lookup, "MAX_REMEMBERED_ROWS", 1)
+    assert ids(tagged) == ids(paged(tagged, 1)) == [0, 1, 2]
 
 
 @in_one_keyspace
@@ -325,8 +341,15 @@ def test_a_failing_function_deletes_nothing(orders):
     async def is_old(row):
         return False
 
+    async def old_tags(row):
+        yield False
+
     for function, cause in [
         (is_old, TypeError),
+        (old_tags, TypeError),
+        (lambda row: row.state.isupper, TypeError),
+        (lambda row: row.__repr__, TypeError),
+        (lambda row: is_old, TypeError),
         (lambda row: (tag for tag in row.tags), TypeError),
         (lambda row: row.state != one_of(["paid"]), TypeError),
         (lambda row: not row.at == before(MARCH), TypeError),  # noqa: SIM201

@@ -6,7 +6,7 @@ Evidence: tests/client/collections/test_where.py, tests/client/collections/test_
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic
 import msgspec
 
 from ostraka.client.collections.conditions import FieldTest, sort_key
+from ostraka.client.collections.indexes import IndexSchema
 from ostraka.client.collections.keys import field_values, lacks_field
 from ostraka.client.collections.planner import Plan
 from ostraka.client.collections.ranges import PairScan
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 READ_ROWS: Final = 100  # Rows that are read at a time.
 SKIPPED_KEYS: Final = 1000  # Keys that are read at a time for the offset of a page.
 MAX_SORTED_ROWS: Final = 500_000  # Rows that the client sorts. It keeps their keys and the values of the order.
+MAX_REMEMBERED_ROWS: Final = 50_000  # Rows whose first entry a scan of a list's index keeps. Then it forgets them all.
 
 Found = tuple[bytes, bytes, bytes | None]
 """A row's position in the order, its stored key, and its JSON. None: it is not read, or the snapshot lacks it."""
@@ -58,6 +60,7 @@ class Lookup(Generic[Row]):
         self._own: Final = collection._transaction
         self._wrap: Final = wrap
         self._taken = 0  # The rows from `_complete_rows` so far.
+        self._first_entries: Final[dict[bytes, bytes]] = {}  # By the key of their row: see `_fetch_once`.
         self.plan: Final = plan
 
     # ---- Results -----------------------------------------------------------------------------------------------------
@@ -192,20 +195,27 @@ class Lookup(Generic[Row]):
             self._forget_reads()
             return [(pair.key, pair.key, pair.value) for pair in pairs]
         prefix = self._indexes.row_prefix
-        found = await self._fetch([(pair.key, prefix + pair.value, None) for pair in pairs])
-        if not plan.repeats_rows:
-            return found
-        index = await self._indexes.stored(self._t, plan.index)
-        firsts = []
-        for entry, key, data in found:
+        places: list[Found] = [(pair.key, prefix + pair.value, None) for pair in pairs]
+        return await (self._fetch_once(plan.index, places) if plan.repeats_rows else self._fetch(places))
+
+    async def _fetch_once(self, declared: IndexSchema, places: Sequence[Found]) -> list[Found]:
+        """As `_fetch`, for those entries that are the first of their rows.
+
+        Only the row tells that. It is remembered, or a row with n values would be read n times, each with n entries.
+        """
+        known = self._first_entries
+        if len(known) >= MAX_REMEMBERED_ROWS:
+            known.clear()
+        found = await self._fetch([place for place in places if known.get(place[1], place[0]) == place[0]])
+        index = await self._indexes.stored(self._t, declared)
+        for _, key, data in found:
             scanned = self._view._writes[key].value if key in self._view._writes else data
-            first = None
-            with suppress(ValueError):  # A plain put has replaced the row.
-                entries = self._indexes.entries(index, key.removeprefix(prefix), scanned) if scanned else ()
-                first = plan.ranges.first_of(entries, plan.reverse)
-            if first in (entry, None):
-                firsts.append((entry, key, data))
-        return firsts
+            if scanned and key not in known:
+                with suppress(ValueError):  # A plain put has replaced the row.
+                    entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), scanned)
+                    if (first := self.plan.ranges.first_of(entries, self.plan.reverse)) is not None:
+                        known[key] = first
+        return [(entry, key, data) for entry, key, data in found if known.get(key, entry) == entry]
 
     async def _fetch(self, places: Sequence[Found]) -> list[Found]:
         """These rows with their JSON in the snapshot."""
@@ -337,13 +347,15 @@ class Lookup(Generic[Row]):
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index, ranges):
                 await self._check_values(t)
                 self._t = self._view = t
-                t._maps_pages = not ranges.is_sorted_by_client  # Otherwise the rows would pile up before their use.
+                # Rows that come with their entries would pile up if they are used much later, or never.
+                t._maps_pages = not (ranges.is_sorted_by_client or self.plan.repeats_rows)
                 return entries
         return await self.open_checked(after, page)
 
     async def open_checked(self, after: bytes | None, page: int) -> PairScan:
         """As `_open`, but the index is checked first, and no rows are read for its entries."""
         checked = await self._checked_transaction()
+        self._first_entries.clear()  # A deletion begins again after a compaction, at another revision.
         self._t = self._view = checked or await self._reader.transaction()
         if checked is None:
             return PairScan([])
@@ -405,10 +417,12 @@ def _accepts(functions: Sequence[Callable[[Any], object]], rows: Sequence[Any]) 
 
 
 def _truth_of(result: object) -> bool:
+    if isinstance(result, bool):
+        return result
     if inspect.iscoroutine(result):
         result.close()  # Otherwise Python would also warn that it was never awaited.
-    if isinstance(result, Awaitable | Iterator):  # These are always true.
-        raise TypeError(
-            f"a function of where has returned a {type(result).__name__}: return True or False, without async"
-        )
+    # These stand for a result that is not computed yet. They are always true, so a deletion would remove all rows.
+    if isinstance(result, Awaitable | Iterator | AsyncIterable) or callable(result):
+        advice = "call it, as in row.is_paid()" if callable(result) else "return True or False, without async"
+        raise TypeError(f"a function of where has returned a {type(result).__name__}: {advice}")
     return bool(result)

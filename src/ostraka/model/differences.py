@@ -103,7 +103,7 @@ def parts_of(value: Any) -> Iterator[Any]:
 
 def is_plainly_same(before: Any, after: Any) -> bool:
     """A quick proof that there are no differences, for the most common types. False: ask `differences`."""
-    kind = type(before)
+    kind: Any = type(before)
     if kind is not type(after):
         return False
     if kind in ATOMS or before is after:

@@ -297,11 +297,11 @@ class Lookup(Generic[Row]):
         while self._own is None and done < len(found):
             # The class's code may be slow. So it runs ahead for at most as many rows as the program has taken.
             wanted = found[done : done + max(self._taken, 1)]
-            if rows := self._complete_rows(wanted):
-                done += len(rows)
-                self._taken += len(rows)
-                yield rows
-            if len(rows) < len(wanted):
+            if complete := self._complete_rows(wanted):
+                done += len(complete)
+                self._taken += len(complete)
+                yield complete
+            if len(complete) < len(wanted):
                 break
         for _, key, stored in found[done:]:
             is_written = key in t._writes

@@ -15,7 +15,8 @@ from ostraka.model.declarations import is_model
 
 def encode(value: Any) -> bytes:
     """The JSON of a value, without pydantic's aliases. Raises TypeError or ValueError."""
-    if _has_pydantic_method(type(value), "model_dump_json"):
+    kind: Any = type(value)
+    if _has_pydantic_method(kind, "model_dump_json"):
         return value.__pydantic_serializer__.to_json(value, by_alias=False, round_trip=True, warnings=False)  # type: ignore[no-any-return]
     return _encode(value)
 

@@ -103,7 +103,7 @@ def parts_of(value: Any) -> Iterator[Any]:
 
 def is_plainly_same(before: Any, after: Any) -> bool:
     """A quick proof that there are no differences, for the most common types. False: ask `differences`."""
-    kind: Any = type(before)
+    kind = type(before)
     if kind is not type(after):
         return False
     if kind in ATOMS or before is after:
@@ -123,8 +123,7 @@ def is_plainly_same(before: Any, after: Any) -> bool:
     return len(before) == len(after) and all(map(is_plainly_same, before, after))
 
 
-@lru_cache(maxsize=1024)
-def _contents_getter(kind: Any) -> Callable[[Any], Sequence[Any]] | None:
+def _new_contents_getter(kind: Any) -> Callable[[Any], Sequence[Any]] | None:
     """A function that gives a record's fields, and its undeclared ones. None: the class has no fields."""
     if not (names := [*(fields_of(kind) or ())]):
         return None
@@ -141,6 +140,9 @@ def _contents_getter(kind: Any) -> Callable[[Any], Sequence[Any]] | None:
         return (*fields, getattr(record, _EXTRAS, None))
 
     return contents_of
+
+
+_contents_getter: Final[Callable[[Any], Any]] = lru_cache(maxsize=1024)(_new_contents_getter)
 
 
 def encode_corrections(found: Sequence[Difference]) -> bytes:

@@ -98,8 +98,9 @@ def test_a_page_by_an_index_and_a_put_with_two_indexes_take_at_most_two_requests
                 for number in range(101):
                     await users.within(t).put(User(number, "Ulm", str(number)))
             await users.put(User(0, "Ulm", "first"))  # It compares the class with the stored rows.
+            await users.put(User(0, "Ulm", "second"))  # In a sharded keyspace, it registers a session.
             for user in (User(1, "Bonn", "changed"), User(200, "Ulm", "new")):
-                assert await requests_of(users.put(user)) == (None, ["Txn", "Commit"])
+                assert await requests_of(users.put(user)) == (None, ["Range", "Txn"])
             page, requests = await requests_of(users.page(100, index="city", prefix="Ulm"))
             assert len(page.items) == 100 and page.cursor
             assert requests == (["Range", "Txn"] if keyspace else ["Range"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 
 import pytest
@@ -78,8 +79,9 @@ def test_the_requests_of_each_call(run, requests_of):
     async def _(client, users):
         assert await requests_of(users.insert(User(10, "10@x"))) == ["Txn"]
         assert await requests_of(users.insert(User(11))) == ["Txn"]
-        assert await requests_of(users.put(User(11, "11@x"))) == READ_AND_COMMIT
-        assert await requests_of(users.delete(11)) == READ_AND_COMMIT
+        assert await requests_of(users.put(User(11, "11@x"))) == ["Range", "Txn"]
+        assert await requests_of(users.update(11, email="eleven@x")) == ["Range", "Txn"]
+        assert await requests_of(users.delete(11)) == ["Range", "Txn"]
         assert await requests_of(users.get(10)) == ["Range"]
         assert len(await requests_of(users.find(city="Ulm"))) <= 2
         assert len(await requests_of(users.page(5, index="city"))) <= 2
@@ -88,6 +90,26 @@ def test_the_requests_of_each_call(run, requests_of):
         deleting = await requests_of(users.delete_many(index="city", prefix="Bonn"))
         assert deleting == ["Range", *2 * ["Range", *READ_AND_COMMIT]]  # The first one reads the schema.
         assert await users.count() == await users.count(index="email") == await users.count(index="city") == 11
+
+
+def test_a_hot_row_and_a_long_list_take_a_transaction(run, requests_of):
+    @dataclass
+    class Post:
+        id: int
+        tags: list[int]
+
+    @run
+    async def _(client, users):
+        client._commit_sessions.hot_keys.add((await client.get_prefix("users/@row/")).kvs[0].key)
+        assert await requests_of(users.update(0, city="Bonn")) == ["Txn", "Reserve", "Commit"]
+        assert await requests_of(users.update(0, city="Ulm")) == ["Range", "Txn"]
+        burst = await requests_of(asyncio.gather(*(users.update(1, badge=badge) for badge in range(5))))
+        assert burst.count("Range") == 1
+        posts = client.collection("posts", Post, key="id", indexes=["tags"])
+        for number in range(3):
+            await posts.put(Post(number, [number]))
+        assert await requests_of(posts.update(0, tags=[*range(200)])) == ["Range", *READ_AND_COMMIT]
+        assert [post.id for post in await posts.find(tags=199)] == [0]
 
 
 def test_only_the_first_of_several_refused_inserts_takes_a_further_request(run, requests_of):

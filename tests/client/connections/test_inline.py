@@ -76,6 +76,7 @@ def test_transactions_and_pages_need_no_switch(client):
     rows = client.collection("rows", Row, key="id", indexes=["city"])
     rows.put(Row(1, "Oslo"))
     until_direct(lambda: rows.page(5, index="city"))
+    until_direct(lambda: (rows.put(Row(2, "Oslo")), rows.update(2, city="Ulm"), rows.delete(2)))
 
 
 @only_ostraka

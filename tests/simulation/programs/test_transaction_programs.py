@@ -15,7 +15,7 @@ from ostraka.simulation.faults.faults import Crashes, Partitions, Pauses
 from ostraka.simulation.faults.link_faults import DelayedRequests
 from tests.seeds import until_seen
 
-from .transaction_programs import Indexing, Inserting, Paying
+from .transaction_programs import Indexing, Inserting, Paying, Updating
 
 pytestmark = pytest.mark.medium
 
@@ -57,3 +57,11 @@ def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engin
         world.run(4 * SECOND)
         counts.update(world.counts)
     assert all(counts[each] for each in wanted)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
+def test_each_write_of_a_row_is_executed_once(engine, nodes):
+    world = World(1, workload=Updating, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)
+    world.run(3 * SECOND)
+    assert world.counts["an update"]

@@ -129,6 +129,56 @@ class Inserting(Indexing):
         return super().check()
 
 
+class Updating(Indexing):
+    """The other programs put, update and delete a few rows. Each write happens once, and its error tells the truth."""
+
+    def __init__(self, world, rng):
+        super().__init__(world, rng)
+        self.numbers = itertools.count()
+        self.written, self.confirmed, self.refused = set(), set(), set()
+
+    async def program(self, client, number):
+        if number == 1:
+            return await super().program(client, number)
+        users, bits = client.collection("users", User, key="id", indexes=[unique("email")]), self.rng.getrandbits
+        while True:
+            key, city = bits(3), f"{'update' if bits(1) else 'put'}-{next(self.numbers)}"
+            try:
+                if not bits(3):
+                    await users.delete(key)
+                elif city.startswith("put"):
+                    await users.put(User(key, city, f"new{bits(4)}"))
+                    self.confirmed.add(city)
+                elif await users.update(key, city=city):
+                    self.confirmed.add(city)
+                else:
+                    self.refused.add(city)
+            except AlreadyExists:
+                self.refused.add(city)
+            except NotExecuted:
+                self.refused.add(city)
+                raise
+            await asyncio.sleep(self.rng.random() / 20)
+
+    def applied(self, outcome):
+        for change in outcome.changes:
+            if change.new and change.key.startswith(b"users/@row/"):
+                self._check_write(json.loads(change.new.value), self.state.get(change.key.decode()))
+        super().applied(outcome)
+
+    def _check_write(self, row, before):
+        if row["city"].startswith(("put", "update")):
+            assert row["city"] not in self.written, f"{row['city']} was executed twice"
+            self.written.add(row["city"])
+        if row["city"].startswith("update"):
+            assert before and json.loads(before)["email"] == row["email"], f"{row['city']} has undone another write"
+            self.world.counts["an update"] += 1
+
+    def check(self):
+        assert self.confirmed <= self.written and not self.refused & self.written
+        return super().check()
+
+
 def check_indexes(collection, pairs):
     """Assert that the users among these pairs agree with their indexes. Returns the state of each index."""
 

@@ -164,10 +164,9 @@ class _Collection:
                         yield self._rows + owner
 
     async def _set(self, key: bytes, row: bytes | None) -> None:
-        for index in self._indexes:
-            changed = await self._entries.changed_entries(self._t, index, key.removeprefix(self._rows), row)
-            for entry, value in changed.items():
-                self._t._set(entry, value)
+        changed = await self._entries.changed_entries(self._t, self._indexes, key.removeprefix(self._rows), row)
+        for entry, value in changed.items():
+            self._t._set(entry, value)
         self._t._set(key, row)
 
     async def repair_entry(self, entry: bytes, keys: Sequence[bytes | None]) -> bytes | None:

@@ -3,7 +3,7 @@
 - `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
 - `indexes`       the stored schema, and the entries, building and removal of indexes;
 - `reading`       rows that another version of their class has written;
-- `new_rows`      inserts with one request;
+- `guarded_writes`  the write of one row without a transaction;
 - `bulk`          writes and deletions of many rows;
 - `many_keys`     reads of many rows by their keys;
 - `watches`       the changes of rows; `following` puts the existing rows first; `blocking_watches`: for threads;

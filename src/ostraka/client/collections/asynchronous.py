@@ -20,15 +20,15 @@ from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkWrite
 from ostraka.client.collections.drop import drop
 from ostraka.client.collections.following import AsyncFollower
-from ostraka.client.collections.indexes import CheckedSchema, Indexes, IndexSchema
+from ostraka.client.collections.guarded_writes import GuardedWrites
+from ostraka.client.collections.indexes import Changes, Indexes, IndexSchema, SchemaPairs
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.lookup import Lookup, Wrap
 from ostraka.client.collections.many_keys import key_list, read_rows
-from ostraka.client.collections.new_rows import NewRows
 from ostraka.client.collections.planner import Planner, Query, RangeKeywords
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
-from ostraka.client.collections.rewrite import Rewrite
+from ostraka.client.collections.rewrite import Converter, Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
@@ -100,7 +100,7 @@ class AsyncCollection(Generic[Row]):
         ]
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._planner: Final = Planner(self._type, self._indexes)
-        self._new_rows: Final = NewRows(client, self._indexes)
+        self._guarded: Final = GuardedWrites(client)
         self._building = asyncio.Lock()
         self._zones: Final = ZoneCheck(client, self._indexes.row_prefix)
         self._transaction: AsyncTransaction | None = None
@@ -142,11 +142,14 @@ class AsyncCollection(Generic[Row]):
         Raises AlreadyExists if another row has its unique values.
         """
         key, data, replacing = self._type.encode(row)
+        replacements: dict[bytes | None, bytes] = {}  # Another attempt runs no validators for the same stored row.
 
-        async def put(t: AsyncTransaction) -> None:
-            await self._indexes.write_row(t, key, replacing(await t._value(self._indexes.row_prefix + key)))
+        async def put(t: Changes) -> None:
+            if (stored := await t._value(self._indexes.row_prefix + key)) not in replacements:
+                replacements[stored] = replacing(stored)
+            await self._indexes.write_row(t, key, replacements[stored])
 
-        await self._change(put, [(key, data)])
+        await self._change_row(put, key, data)
 
     @_awaited
     async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
@@ -186,19 +189,13 @@ class AsyncCollection(Generic[Row]):
         key, _, replacing = self._type.encode(row)
         data = replacing(None)
 
-        async def insert(t: AsyncTransaction) -> CheckedSchema | None:
+        async def insert(t: Changes) -> None:
             if await t._value(self._indexes.row_prefix + key) is not None:
                 given = ", ".join(f"{name}={get_field(row, name)!r}" for name in self._type.key_names)
                 raise AlreadyExists(f"{self.name} has the row {given} already: use put() to replace it")
-            schema = await self._indexes.checked_schema(t)
-            await self._indexes.write_row(t, key, data, schema)
-            return self._indexes.lasting(t, schema)
+            await self._indexes.write_row(t, key, data)
 
-        if self._transaction is not None:
-            await to_loop()
-            await self._change(insert, [(key, data)])
-        elif not await self._new_rows.try_insert(key, data):
-            self._new_rows.assumed = await self._change(insert, [(key, data)])
+        await self._change_row(insert, key, data, is_new=True)
 
     @_awaited
     async def update(self, key: RowKey, /, **fields: Any) -> Row | None:
@@ -213,30 +210,42 @@ class AsyncCollection(Generic[Row]):
         if not fields:
             return await self.get(key)
         spellings = self._spellings(key)
+        results: dict[tuple[bytes, int], tuple[Row, bytes]] = {}  # As in `put`, for a stored row and a schema.
 
-        async def update(t: AsyncTransaction) -> Row | None:
+        async def update(t: Changes) -> Row | None:
             if (found := await self._stored_row(t, spellings)) is None:
                 return None
             encoded, stored = found
-            stored_key = self._indexes.row_prefix + encoded
-            # This reader keeps a varying default that the transaction has already seen.
-            row, _ = await self._reader_in(t).row(stored_key, stored)
-            new_key, data = self._type.updated(row, fields, stored)
-            if new_key not in spellings:
-                names = ", ".join(self._type.key_names)
-                raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")
-            row, _ = await self._indexes.decode(t, stored_key, data)
+            basis = stored, await self._indexes.schema_revision(t)
+            if basis not in results:
+                results[basis] = await self._updated(t, self._indexes.row_prefix + encoded, stored, fields, spellings)
+            row, data = results[basis]
             await self._indexes.write_row(t, encoded, data)
             return row
 
-        return await self._change(update, [(spellings[0], None)])
+        return await self._change_row(update, spellings[0])
+
+    async def _updated(
+        self, t: Changes, key: bytes, stored: bytes, fields: Mapping[str, Any], spellings: Sequence[bytes]
+    ) -> tuple[Row, bytes]:
+        """A stored row with these fields, and its JSON."""
+        if self._transaction is None:
+            row, _ = await self._indexes.decode(t, key, stored)
+        else:  # The reader keeps a varying default that the program's transaction has already seen.
+            row, _ = await self._reader.row(key, stored)
+        new_key, data = self._type.updated(row, fields, stored)
+        if new_key not in spellings:
+            names = ", ".join(self._type.key_names)
+            raise ValueError(f"update can't change the key ({names}): delete and insert the row in one transaction")
+        row, _ = await self._indexes.decode(t, key, data)
+        return row, data
 
     @_awaited
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
         spellings = self._spellings(key)
 
-        async def delete(t: AsyncTransaction) -> Row | None:
+        async def delete(t: Changes) -> Row | None:
             if (found := await self._stored_row(t, spellings)) is None:
                 return None
             encoded, stored = found
@@ -245,9 +254,9 @@ class AsyncCollection(Generic[Row]):
             await self._indexes.write_row(t, encoded, None)
             return row
 
-        return await self._change(delete, [(spellings[0], None)])
+        return await self._change_row(delete, spellings[0])
 
-    async def _stored_row(self, t: AsyncTransaction, spellings: Sequence[bytes]) -> tuple[bytes, bytes] | None:
+    async def _stored_row(self, t: Changes, spellings: Sequence[bytes]) -> tuple[bytes, bytes] | None:
         """The encoded key and the JSON of the row with one of these keys, or None."""
         for encoded in spellings:
             if (stored := await t._value(self._indexes.row_prefix + encoded)) is not None:
@@ -370,11 +379,22 @@ class AsyncCollection(Generic[Row]):
         A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
         gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
         """
+        return await self._rewrite(name, function, old_class, remove, progress)
+
+    async def _rewrite(
+        self,
+        name: str,
+        function: Callable[[Any], Row | Awaitable[Row]] | None,
+        old_class: type | None,
+        remove: Sequence[str],
+        progress: Callable[[int], object] | None,
+        converter: Converter | None = None,
+    ) -> int:
         if not isinstance(name, str) or not name:
             raise TypeError('a rewrite needs a name, under which its progress is stored: rewrite("add-tax", function)')
         if self._transaction is not None:
             raise ValueError("a rewrite has its own transactions: call it without within()")
-        rewrite = Rewrite(self._type, self._indexes, function, old_class, remove)
+        rewrite = Rewrite(self._type, self._indexes, function, old_class, remove, converter)
         return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
 
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
@@ -383,6 +403,26 @@ class AsyncCollection(Generic[Row]):
     def _spellings(self, key: RowKey) -> list[bytes]:
         fields = [self._type.searched[field.name] for field in self._type.key]
         return spellings(fields, key, len(fields))
+
+    async def _change_row(
+        self,
+        change: Callable[[Changes], Awaitable[Result]],
+        key: bytes,
+        data: bytes | None = None,
+        is_new: bool = False,
+    ) -> Result:
+        """Run a change of one row: as a guarded write if possible, or else as `_change` does. It may begin inline."""
+        if self._transaction is not None:
+            await to_loop()
+            return await self._change(change, [(key, data)])
+        if guarded := await self._guarded.attempt(change, self._indexes.row_prefix + key, is_new):
+            return guarded[0]
+
+        async def with_schema(t: AsyncTransaction) -> tuple[Result, SchemaPairs | None]:
+            return await change(t), await self._indexes.lasting(t)
+
+        result, self._guarded.assumed = await self._change(with_schema, [(key, data)])
+        return result
 
     async def _change(
         self, change: Callable[[AsyncTransaction], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]

@@ -23,6 +23,7 @@ from ostraka.client.collections.many_keys import key_list
 from ostraka.client.collections.planner import RangeKeywords
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
+from ostraka.client.signals import may_run_handler
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking
 from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
@@ -69,6 +70,20 @@ class _CallingThread:
             in_loop(task.cancel)
             raise
         return task.result()
+
+
+async def _call_directly(function: Callable[[Any], Result], argument: Any) -> Result:
+    return function(argument)
+
+
+def _without_loop(function: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    """The result of a coroutine function that never waits."""
+    try:
+        function().send(None)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+    raise AssertionError("the coroutine has waited")
 
 
 class _Runner(Protocol):
@@ -172,7 +187,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises AlreadyExists if another row has its unique values.
         """
         self._wrapped._type.load(row)
-        self._thread.wait(self._wrapped.put(row))
+        _read(self._thread, self._wrapped.put(row))
 
     def put_many(self, rows: Iterable[Row]) -> int:
         """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
@@ -215,11 +230,11 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         ValidationError is the `__cause__` of the ValueError.
         """
         self._wrapped._type.load(fields)
-        return self._thread.wait(self._wrapped.update(key, **fields))
+        return _read(self._thread, self._wrapped.update(key, **fields))
 
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
-        return self._thread.wait(self._wrapped.delete(key))
+        return _read(self._thread, self._wrapped.delete(key))
 
     def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:
         """Delete the rows of a range, in many small transactions. Returns their number.
@@ -302,9 +317,12 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Both functions run in this thread, so they may block and use the client.
         """
         caller = _CallingThread(self._thread)
-        function_there, progress_there = caller.wrap(function), caller.wrap(progress)
+        if function is None or may_run_handler():  # Validators could hide the error of a signal's handler.
+            converter, awaitable = None, caller.wrap(function)
+        else:  # The threads take turns once for each step, not for each row.
+            converter, awaitable = caller.wrap(_without_loop), partial(_call_directly, function)
         return caller.serve(
-            self._wrapped.rewrite(name, function_there, old_class=old_class, remove=remove, progress=progress_there)
+            self._wrapped._rewrite(name, awaitable, old_class, remove, caller.wrap(progress), converter)
         )
 
     build_indexes = blocking(AsyncCollection.build_indexes)

@@ -15,7 +15,7 @@ from ostraka.client.watch import Item
 
 
 def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Result]) -> Result:
-    """Read or insert rows, inline if nothing else in this thread can interfere.
+    """Read rows or write one, inline if nothing else in this thread can interfere.
 
     Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt
     the generators of a scan, and close them at its end.

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client.collections.keys import KeyField, encode_key, field_values, key_as_text, lacks_field
+from ostraka.client.collections.keys import KeyField, encode_key, field_values, is_incomplete, key_as_text, lacks_field
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
 from ostraka.client.collections.search_fields import Unsearchable
@@ -46,7 +46,7 @@ class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def name(self) -> str:
-        return ",".join(field.name for field in self.fields) + (":unique" if self.unique else "")
+        return ",".join([field.name for field in self.fields]) + (":unique" if self.unique else "")
 
     @property
     def has_path(self) -> bool:
@@ -54,11 +54,11 @@ class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return any(field.path for field in self.fields)
 
 
-class Schema(msgspec.Struct, forbid_unknown_fields=True):
+class Schema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The stored description of a collection."""
 
     key: tuple[KeyField, ...]
-    indexes: dict[str, IndexSchema] = {}
+    indexes: Mapping[str, IndexSchema] = {}
 
     @property
     def indexed(self) -> list[KeyField]:
@@ -66,11 +66,8 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
         return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
 
 
-class CheckedSchema(NamedTuple):
-    """A schema for which a class may write rows, as long as these pairs are unchanged."""
-
-    schema: Schema
-    pairs: Mapping[bytes, KeyValue]
+SchemaPairs = Mapping[bytes, KeyValue]
+"""The stored pairs that describe a collection. A class may write rows as long as they are unchanged."""
 
 
 class Unrepairable(NamedTuple):
@@ -84,6 +81,13 @@ class Values(Protocol):
     """The stored values on which the writes of a row depend. Usually, a transaction reads them."""
 
     async def _value(self, key: bytes) -> bytes | None: ...
+
+
+class Changes(Values, Protocol):
+    """The reads and writes of a change of rows: a transaction, or the assumptions of a guarded write."""
+
+    def _revision_of(self, key: bytes) -> int: ...
+    def _set(self, key: bytes, value: bytes | None) -> None: ...
 
 
 class IndexEntries:
@@ -104,20 +108,36 @@ class IndexEntries:
         return self.name.encode() + key_layouts.INDEX_MARKS + index.name.encode() + b"/"
 
     async def changed_entries(
-        self, t: Values, index: IndexSchema, key: bytes, row: bytes | None
+        self, t: Values, indexes: Sequence[IndexSchema], key: bytes, row: bytes | None
     ) -> dict[bytes, bytes | None]:
-        """The writes that change a row's entries and its mark. Raises AlreadyExists or ValueError."""
-        old: set[bytes] = set()
-        new = set() if row is None else self.entries(index, key, row)
-        if (before := await t._value(self.row_prefix + key)) is not None:
-            with suppress(ValueError):  # Such a row stops a build, so it must be possible to replace it.
-                old = self.entries(index, key, before)
+        """The writes that change a row's entries and marks. Raises AlreadyExists or ValueError."""
         writes: dict[bytes, bytes | None] = {}
-        if (is_incomplete := lacks_field(row, index.fields)) or lacks_field(before, index.fields):
-            writes[self.marks_of(index) + key] = key if is_incomplete else None
-        if old == new:
+        if not indexes:
             return writes
-        removed, added = sorted(old - new), sorted(new - old)
+        document = None if row is None else self._document(key, row)
+        before = None
+        # A row that can't be in an index stops its build, so it must be possible to replace it.
+        if (stored := await t._value(self.row_prefix + key)) is not None:
+            with suppress(ValueError):
+                before = self._document(key, stored)
+        for index in indexes:
+            new = set() if document is None else self._entries(index, key, document)
+            try:
+                old = set() if before is None else self._entries(index, key, before)
+            except ValueError:
+                old = set()
+            if document is not None and is_incomplete(document, index.fields):
+                writes[self.marks_of(index) + key] = key
+            elif before is not None and is_incomplete(before, index.fields):
+                writes[self.marks_of(index) + key] = None
+            if old != new:
+                writes |= await self._replaced_entries(t, index, key, sorted(old - new), sorted(new - old))
+        return writes
+
+    async def _replaced_entries(
+        self, t: Values, index: IndexSchema, key: bytes, removed: list[bytes], added: list[bytes]
+    ) -> dict[bytes, bytes | None]:
+        writes: dict[bytes, bytes | None] = {}
         if (len(removed) > 1 or len(added) > 1) and isinstance(t, AsyncTransaction):
             await read_all(t, [*(() if index.state == "ready" else removed), *(added if index.unique else ())])
         for entry in removed:
@@ -135,10 +155,18 @@ class IndexEntries:
 
         Raises ValueError if the row can't be in the index.
         """
+        return self._entries(index, key, self._document(key, row))
+
+    def _document(self, key: bytes, row: bytes) -> dict[str, Any]:
+        try:
+            return msgspec.json.decode(row, type=dict)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
+
+    def _entries(self, index: IndexSchema, key: bytes, document: Mapping[str, Any]) -> set[bytes]:
         prefix = self.prefix_of(index)
         entries = set()
         try:
-            document = msgspec.json.decode(row, type=dict)
             for values in product(*[field_values(field, document) for field in index.fields]):
                 suffix = b"" if index.unique and None not in values else key
                 entries.add(prefix + encode_key(index.fields, values) + suffix)
@@ -148,7 +176,7 @@ class IndexEntries:
                     f"{_size(entries, key) >> 10} KiB, but the limits are {MAX_ROW_ENTRIES} and "
                     f"{MAX_ROW_ENTRY_BYTES >> 10} KiB: store the items as the rows of another collection"
                 )
-        except (ValueError, msgspec.DecodeError) as error:
+        except ValueError as error:
             raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
         return entries
 
@@ -174,6 +202,7 @@ class Indexes(IndexEntries):
         self._first_validated = 0  # The revision at which that key was created; 0: it is not known to exist.
         self._last_unvalidated = 0  # A revision at which it was missing.
         self._schema_key: Final = name.encode() + key_layouts.SCHEMA
+        self._parsed: tuple[bytes | None, Schema] = None, Schema(self.key)  # The last argument and result of `schema`.
         self.declared: Final = declared
         self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
 
@@ -183,9 +212,12 @@ class Indexes(IndexEntries):
 
     # ---- The schema --------------------------------------------------------------------------------------------------
 
-    async def schema(self, t: AsyncTransaction) -> Schema:
+    async def schema(self, t: Values) -> Schema:
         """The stored schema. Raises Refused if it has another key."""
         data = await t._value(self._schema_key)
+        known_data, known = self._parsed
+        if data == known_data:
+            return known
         try:
             schema = Schema(self.key) if data is None else msgspec.json.decode(data, type=Schema)
         except msgspec.DecodeError as error:
@@ -195,14 +227,20 @@ class Indexes(IndexEntries):
                 f"the collection {self.name} has the key {_signature(schema.key)}, not {_signature(self.key)}: "
                 "to change it, copy the rows to a collection with another name"
             )
+        self._parsed = data, schema
         return schema
+
+    async def schema_revision(self, t: Changes) -> int:
+        """The revision of the schema's last change."""
+        await t._value(self._schema_key)
+        return t._revision_of(self._schema_key)
 
     @property
     def is_key_checked(self) -> bool:
         """True if the key is known to have its stored form, which never changes."""
         return all(field.name in self._checked and field.name not in self._unsearchable for field in self.key)
 
-    async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
+    async def check_forms(self, t: Changes, fields: Sequence[KeyField] = ()) -> None:
         """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
         await self.schema(t)
         revision = t._revision_of(self._schema_key)
@@ -222,7 +260,7 @@ class Indexes(IndexEntries):
                 if is_known and revision != UNCOMMITTED:
                     self._checked[name] = revision
 
-    async def check_lookup(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
+    async def check_lookup(self, t: Changes, fields: Sequence[KeyField] = ()) -> None:
         """As `check_forms`, but also raise Refused if a lookup by these fields, or else by the key, would miss rows."""
         names = [field.name for field in fields or self.key]
         for name in self._unsearchable.keys() & names:
@@ -232,7 +270,7 @@ class Indexes(IndexEntries):
             if name in self._unsearchable:
                 raise Refused(self._unsearchable[name])
 
-    def _unchecked(self, t: AsyncTransaction, fields: Sequence[KeyField]) -> list[str]:
+    def _unchecked(self, t: Changes, fields: Sequence[KeyField]) -> list[str]:
         """The names of those among the key's fields and these whose form is not known to be right."""
         revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
         return [field.name for field in (*self.key, *fields) if self._checked.get(field.name) != revision]
@@ -252,16 +290,18 @@ class Indexes(IndexEntries):
     async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
         schema = await self.schema(t)
+        indexes = dict(schema.indexes)
         if index is None:
-            del schema.indexes[name]
+            del indexes[name]
         else:
-            schema.indexes[name] = index
-        t._set(self._schema_key, msgspec.json.encode(schema))
+            indexes[name] = index
+        t._set(self._schema_key, msgspec.json.encode(replace(schema, indexes=indexes)))
 
     async def is_ready(self, t: AsyncTransaction, index: IndexSchema) -> bool:
         """True if a declared index is complete."""
         stored = await self.stored(t, index)
-        if stored.state != "dropping" and _signature(stored.fields) != _signature(index.fields):
+        is_comparable = stored.state != "dropping" and stored.fields != index.fields
+        if is_comparable and _signature(stored.fields) != _signature(index.fields):
             raise Refused(
                 f"{self.name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
                 "remove it with drop_index() first"
@@ -298,22 +338,25 @@ class Indexes(IndexEntries):
         first = await entries.peek(count)
         await t._load([self._schema_key, *(self.row_prefix + pair.value for pair in first)])
 
-    async def checked_schema(self, t: AsyncTransaction) -> Schema:
+    async def checked_schema(self, t: Changes) -> Schema:
         """The stored schema. Raises Refused unless this class may write rows for it."""
         schema = await self.schema(t)
         await self.check_forms(t, schema.indexed)
         return schema
 
-    def lasting(self, t: AsyncTransaction, schema: Schema) -> CheckedSchema | None:
-        """The result of `checked_schema`, for later writes. None: it is new, or they must check its forms again."""
+    async def lasting(self, t: AsyncTransaction) -> SchemaPairs | None:
+        """The schema that later writes may assume. None: it is new, or they must build an index or check its forms."""
         pairs = {}
         for key in (self._schema_key, self._forms_key):
             if key in t._writes or (pair := t._pairs.get(key)) is None:
                 return None
             pairs[key] = pair
-        return None if self._unchecked(t, schema.indexed) else CheckedSchema(schema, pairs)
+        for index in self.declared:
+            if not await self.is_ready(t, index):
+                return None
+        return None if self._unchecked(t, (await self.schema(t)).indexed) else pairs
 
-    async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None, schema: Schema | None = None) -> None:
+    async def write_row(self, t: Changes, key: bytes, row: bytes | None, schema: Schema | None = None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes.
 
         `schema`: the result of `checked_schema`, if the caller has it.
@@ -329,12 +372,10 @@ class Indexes(IndexEntries):
             writes[self._forms_key] = b"{}"
         if await t._value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
-        for index in schema.indexes.values():
-            if index.state != "dropping":
-                writes |= await self.changed_entries(t, index, key, row)
-        return writes
+        in_use = [index for index in schema.indexes.values() if index.state != "dropping"]
+        return writes | await self.changed_entries(t, in_use, key, row)
 
-    async def decode(self, t: AsyncTransaction, key: bytes, data: bytes) -> tuple[Any, bytes]:
+    async def decode(self, t: Values, key: bytes, data: bytes) -> tuple[Any, bytes]:
         """See `RowType.decode`."""
         return self._type.decode(key, data, (await self.schema(t)).indexed)
 

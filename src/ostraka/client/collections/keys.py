@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import MAXYEAR, MINYEAR, UTC, datetime
 from decimal import Decimal
+from operator import attrgetter
 from typing import Any, Final, Literal
 from urllib.parse import unquote
 
@@ -27,8 +28,10 @@ Kind = Literal["json", "number", "time"]
 """The meaning of a field's strings: JSON has no type for times and exact decimals."""
 
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_path_of: Final = attrgetter("path")
 _ESCAPED: Final = re.compile(r"[\x00-%]")
 _DURATION: Final = re.compile(r"(-?)P(?:(\d+)Y)?(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
+_LARGEST_PLAIN: Final = 1 << 64
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 
 
@@ -67,13 +70,13 @@ def field_values(field: KeyField, document: Mapping[str, Any]) -> list[Any]:
 def _follow(field: KeyField, document: Mapping[str, Any]) -> tuple[list[Any], bool]:
     """The values at the end of a path, and True if a member is missing for which a class may have a default."""
     values: list[Any] = [document]
-    is_incomplete = False
+    lacks_member = False
     for depth, step in enumerate(field.path, 1):
         default = field.default if depth == len(field.path) else None
         parents, values = values, []
         for parent in parents:
             if isinstance(parent, dict):
-                is_incomplete |= not step.optional and step.name not in parent
+                lacks_member |= not step.optional and step.name not in parent
                 values.append(parent.get(step.name, default))
             elif parent is None or (step.optional and not isinstance(parent, list)):
                 values.append(None)
@@ -83,7 +86,7 @@ def _follow(field: KeyField, document: Mapping[str, Any]) -> tuple[list[Any], bo
             if not all(value is None or isinstance(value, list) for value in values):
                 raise ValueError(f"to reach the values of {field.name}, {step.name} must be a list or None")
             values = [item for value in values for item in value or ()]
-    return values, is_incomplete
+    return values, lacks_member
 
 
 def lacks_field(row: bytes | None, fields: Sequence[KeyField]) -> bool:
@@ -91,15 +94,22 @@ def lacks_field(row: bytes | None, fields: Sequence[KeyField]) -> bool:
     if row is None:
         return False
     try:
-        members = _decode_object(row)
+        document = _decode_object(row)  # Without paths, the names are enough.
+        if any(map(_path_of, fields)):
+            document = msgspec.json.decode(row)
     except (ValueError, msgspec.DecodeError):
         return False
+    return is_incomplete(document, fields)
+
+
+def is_incomplete(document: Mapping[str, Any], fields: Sequence[KeyField]) -> bool:
+    """As `lacks_field`, for JSON that is parsed already."""
     for field in fields:
         if field.path:
-            with suppress(ValueError, msgspec.DecodeError):
-                if _follow(field, msgspec.json.decode(row))[1]:
+            with suppress(ValueError):
+                if _follow(field, document)[1]:
                     return True
-        elif field.name not in members:
+        elif field.name not in document:
             return True
     return False
 
@@ -177,6 +187,9 @@ def seconds_of(duration: str) -> Decimal:
 
 
 def _encode(kind: Kind, value: Any) -> str:
+    if type(value) is int and 0 < value < _LARGEST_PLAIN and kind != "time":  # The usual id needs no Decimal.
+        digits = str(value)
+        return f"p{len(digits) - 1 + EXPONENT_BIAS}:{digits.rstrip('0')}"
     match kind, value:
         case _, None:
             return "a"

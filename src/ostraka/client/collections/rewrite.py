@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic
 
 import msgspec
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 MAX_STEP_ROWS: Final = 100  # Rows that one transaction rewrites.
 
+Converter = Callable[[Callable[[], Coroutine[Any, Any, list[bytes]]]], Awaitable[list[bytes]]]
+"""Runs the conversion of a step's rows, which waits for nothing but the function. It may use another thread."""
+
 
 class RewriteProgress(msgspec.Struct, frozen=True):
     """The stored progress of a rewrite."""
@@ -43,6 +47,7 @@ class Rewrite(Generic[Row]):
         function: Callable[[Any], Row | Awaitable[Row]] | None,
         old_class: type | None,
         remove: Sequence[str],
+        converter: Converter | None,
     ) -> None:
         if isinstance(remove, str):
             raise TypeError(f"remove must be a list: [{remove!r}]")
@@ -52,6 +57,7 @@ class Rewrite(Generic[Row]):
         self._type: Final = row_type
         self._indexes: Final = indexes
         self._function: Final = function
+        self._converter: Final = converter
         self._reader: Final = Codec(old_class or row_type.row_class)
         self._old_reader: Final = self._reader if old_class else None
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
@@ -84,20 +90,35 @@ class Rewrite(Generic[Row]):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix
         pairs, is_last = await next_step(t, prefix, prefix + progress.after.encode(), count)
-        for pair in pairs:
-            try:
-                await self._rewrite(t, pair, indexed)
-            except Exception as error:
-                error.add_note(
-                    f"The rewrite stopped at {pair.key!r}. Its next call continues after {progress.rows} rows."
-                )
-                raise
+        convert = partial(self._convert, pairs, indexed, progress)
+        converted = await (convert() if self._converter is None else self._converter(convert))
+        schema = None
+        for pair, data in zip(pairs, converted, strict=True):
+            if data != pair.value:
+                try:
+                    schema = schema or await self._indexes.checked_schema(t)
+                    await self._indexes.write_row(t, pair.key.removeprefix(prefix), data, schema)
+                except Exception as error:
+                    _note_stop(error, pair, progress)
+                    raise
         after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
         progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
         t._set(key, msgspec.json.encode(progress))
         return progress
 
-    async def _rewrite(self, t: AsyncTransaction, pair: KeyValue, indexed: Sequence[KeyField]) -> None:
+    async def _convert(
+        self, pairs: Sequence[KeyValue], indexed: Sequence[KeyField], progress: RewriteProgress
+    ) -> list[bytes]:
+        converted = []
+        for pair in pairs:
+            try:
+                converted.append(await self._new_json(pair, indexed))
+            except Exception as error:
+                _note_stop(error, pair, progress)
+                raise
+        return converted
+
+    async def _new_json(self, pair: KeyValue, indexed: Sequence[KeyField]) -> bytes:
         try:
             row = self._reader.decode(self._type.with_defaults(pair.value, indexed))
         except ValueError as error:
@@ -107,10 +128,16 @@ class Rewrite(Generic[Row]):
         key, _, replacing = self._type.encode(row, self._old_reader, pair.value)
         if self._indexes.row_prefix + key != pair.key:
             raise ValueError("a rewrite can't change the key of a row: copy the rows to a new collection")
-        document = msgspec.json.decode(replacing(pair.value))
+        data = replacing(pair.value)
+        if not self._removed:
+            return data
+        document = msgspec.json.decode(data)
         kept = {name: value for name, value in document.items() if name.removesuffix(SUFFIX) not in self._removed}
-        if (data := msgspec.json.encode(kept)) != pair.value:
-            await self._indexes.write_row(t, key, data)
+        return msgspec.json.encode(kept)
+
+
+def _note_stop(error: Exception, pair: KeyValue, progress: RewriteProgress) -> None:
+    error.add_note(f"The rewrite stopped at {pair.key!r}. Its next call continues after {progress.rows} rows.")
 
 
 def _stored_names(row_class: type) -> set[str]:

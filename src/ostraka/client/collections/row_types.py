@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 import msgspec.inspect
 
-from ostraka.client.collections.keys import KeyField, encode_key, field_values, lacks_field, values_of
+from ostraka.client.collections.keys import KeyField, encode_key, field_values, is_incomplete, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField, Unsearchable
 from ostraka.client.collections.validation import Update
 from ostraka.client.typed_json import Codec
@@ -171,16 +171,17 @@ class RowType(Generic[Row]):
         """
         with self._naming(key):
             document = msgspec.json.decode(data, type=dict)
-            declared = [field for field in indexed if field.name in self.searched]
-            missing = [field for field in declared if not field.path and field.name not in document]
+            lacking = [field for field in indexed if field.name in self.searched and is_incomplete(document, [field])]
             seen = self.with_defaults(data, indexed)
-            row = self._codec.decode(seen)
+            read = self._codec.read(seen)
+            row = read.value
+            if not (lacking or read.may_vary):
+                return row, data
+            missing = [field for field in lacking if not field.path]
             own = node_of(row).json if missing else {}
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
             # A path is always completed, even with constant defaults: no stored default could stand for a parent.
-            paths = [
-                [step.name for step in field.path] for field in declared if field.path and lacks_field(data, [field])
-            ]
+            paths = [[step.name for step in field.path] for field in lacking if field.path]
             if (
                 completed := self._codec.completed(seen, [*paths, *([name] for name in computed)])
             ) == seen and not computed:

@@ -317,6 +317,7 @@ def test_a_function_runs_in_the_calling_thread_and_may_use_the_client(client, or
 
     selection = orders.where(lambda row: is_followed_by_paid(orders, row), id=before(5))
     assert (ids(selection), selection.count(), ids(selection.page(1, offset=1).items)) == ([0, 3], 2, [3])
+    assert ids(orders.find(lambda row: is_followed_by_paid(orders, row), {"id": before(5)}, state="new")) == [0, 3]
     with client.transaction() as t:
         mine = orders.within(t)
         assert mine.where(lambda row: is_followed_by_paid(mine, row), id=after(5)).delete() == 2
@@ -409,6 +410,7 @@ async def test_asyncio_has_the_same_methods(client, endpoint, keyspace):
         await orders.put_many(ROWS)
         paid = orders.where(lambda row: row.id > 1, state="paid").order_by("total")
         assert [row.id async for row in paid] == [4, 10, 7]
+        assert ids(await orders.find(lambda row: row.id > 1, {"id": before(7)}, state="paid")) == [4]
         assert (await paid.count(), await paid.first()) == (3, ROWS[4])
         assert (await paid.page(5, (await paid.page(1)).cursor, offset=1)).items == [ROWS[7]]
         with pytest.raises(Refused, match=r"delete\(\) has not ended"):

@@ -290,9 +290,9 @@ class AsyncCollection(Generic[Row]):
         return AsyncSelection(self, Query().where(self._type, (*conditions, fields)))
 
     @_awaited
-    async def find(self, /, **values: Any) -> list[Row]:
-        """All rows with these values, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
-        return [row async for rows in self.where(values)._lookup().batches() for row in rows]
+    async def find(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> list[Row]:
+        """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
+        return [row async for rows in self.where(*conditions, **fields)._lookup().batches() for row in rows]
 
     @_awaited
     async def count(self, **selection: Unpack[RangeKeywords]) -> int:
@@ -340,7 +340,7 @@ class AsyncCollection(Generic[Row]):
     async def drop(self) -> None:
         """Remove the collection with its rows, indexes and schema. A later write begins a new one.
 
-        In a sharded keyspace, an error may leave some rows of a large collection, with their indexes: call it again.
+        An error may leave some rows of a large collection, with their indexes: call it again.
         """
         if self._transaction is not None:
             raise ValueError("drop() can't be part of a transaction: call it without within()")

@@ -258,9 +258,11 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """
         return Selection(self._wrapped.where(*conditions, **fields), self._thread)
 
-    def find(self, /, **values: Any) -> list[Row]:
-        """All rows with these values, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
-        return _read(self._thread, self._wrapped.find(**values))
+    def find(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> list[Row]:
+        """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
+        if conditions:  # Functions must run in this thread.
+            return list(self.where(*conditions, **fields))
+        return _read(self._thread, self._wrapped.find(**fields))
 
     def count(self, **selection: Unpack[RangeKeywords]) -> int:
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""

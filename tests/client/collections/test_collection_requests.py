@@ -84,6 +84,8 @@ def test_the_requests_of_each_call(run, requests_of):
         assert await requests_of(users.delete(11)) == ["Range", "Txn"]
         assert await requests_of(users.get(10)) == ["Range"]
         assert len(await requests_of(users.find(city="Ulm"))) <= 2
+        sorted_page = users.where(city="Ulm").order_by("badge").page(5)
+        assert await requests_of(sorted_page) == await requests_of(users.find(city="Ulm"))
         assert len(await requests_of(users.page(5, index="city"))) <= 2
         assert len(await requests_of(users.count(index="city"))) <= 2
         assert await requests_of(users.put_many(User(n, city="Bonn") for n in range(20, 220))) == 4 * READ_AND_COMMIT

@@ -95,7 +95,8 @@ class Lookup(Generic[Row]):
         # One more row shows whether there is a next page.
         if self.plan.sorted_by:
             found = (await self._sorted(after, offset + limit + 1))[offset:]
-            found[:limit] = await self._fetch(found[:limit])
+            if found and found[0][2] is None:
+                found[:limit] = await self._fetch(found[:limit])
         elif self.plan.is_filtered:
             found = await self._first_matches(after, offset, limit + 1)
         else:
@@ -151,19 +152,20 @@ class Lookup(Generic[Row]):
                     yield rows
 
     async def _sorted(self, after: bytes | None, count: int | None) -> list[Found]:
-        """The first rows after a position, without their JSON. `count` None: all."""
+        """The first rows after a position. `count` None: all. Only a short page keeps their JSON, to bound memory."""
         plan = self.plan
         count = min(count or MAX_SORTED_ROWS + 1, MAX_SORTED_ROWS + 1)
         may_be_too_many = count > MAX_SORTED_ROWS
         if may_be_too_many and after is None and not plan.is_filtered:
             self._require_sortable(await self.count())
+        keeps_json = count <= READ_ROWS + 1 and self._own is None  # A transaction's own writes may still change.
         places: list[Found] = []
         async for found in self._matches():
             for _, key, data in found:
                 values = await self._values(self._reader, self._t, key, data, plan.sorted_by)
                 position = b"".join(sort_key(field, value) for field in plan.sorted_by for value in values[field])
                 if after is None or (position < after if plan.reverse else position > after):
-                    places.append((position, key, None))
+                    places.append((position, key, data if keeps_json else None))
             if may_be_too_many:
                 self._require_sortable(len(places))
             elif len(places) >= 2 * count:

@@ -221,7 +221,9 @@ def test_a_locked_database_accepts_no_token_whose_end_it_has_lost(old, tmp_path,
             client.get("a")
 
     run(old, "role add Qx7Zk2Wv9", *ENABLE)  # The damage takes root, but not the rows of later flushes.
-    if not HAS_ROCKSDB:  # There, it takes a whole leaf. This role moves Ann's rows into a later one.
+    if HAS_ROCKSDB:  # The role and root must share a block.
+        run(old, "defrag --user=root:secret")
+    else:  # There, it takes a whole leaf. This role moves Ann's rows into a later one.
         run(old, f"role add z{large(1)} --user=root:secret")
     run(old, "user add ann:secret --user=root:secret", "user grant-role ann root --user=root:secret")
     with ostraka.connect(old) as client:

@@ -77,6 +77,12 @@ class MemoryDisk:
         self._change(f"create {name}", lambda files: files.update({name: inode}))
         return MemoryFile(self, name, inode)
 
+    def reopen(self, name: str, end: int, size: int) -> MemoryFile:
+        self.step(f"reopen {name}")
+        file = MemoryFile(self, name, self.files[name])
+        file.end = end
+        return file
+
     def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
         content = self.files[name].cache
         end = len(content) if size < 0 else offset + size

@@ -17,11 +17,12 @@ import msgspec
 from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Record
-from ostraka.model.ids import Duration, GroupId, Index, Instant
+from ostraka.model.ids import DEFAULT_GROUP, Duration, GroupId, Index, Instant, NodeId
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import open_log
+from ostraka.node.snapshots.state_location import stored_descriptor, stored_meta
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.storage.log.log_end import LogEnd, LogEndWriter
@@ -40,11 +41,16 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class DurableLog:
     """Saves the records of the replicas, and sends their messages once these records are durable."""
 
-    def __init__(self, host: HostCore, identity: Identity) -> None:
-        """Open the log, and write the identity into a new directory. Raises as `Host` does."""
+    def __init__(self, host: HostCore, identity: Identity, skips_applied: bool = False) -> None:
+        """Open the log, and write the identity into a new directory. Raises as `Host` does.
+
+        `skips_applied`: if this is the only member, the default group's engine does not get the entries that the table
+        has, as if it had compacted them. The engine must need none of them, which holds for Raft.
+        """
         self._host: Final = host
         self.hard_states: Final = HardStates(host.disk)
-        self.wal, self._replay = open_log(host, identity, self.hard_states, self._hard_state_records)
+        self._needed_from: Final = _needed_by_only_member(host, identity.member) if skips_applied else {}
+        self.wal, self._replay = open_log(host, identity, self.hard_states, self._hard_state_records, self._needed_from)
         self.own: Final = OwnLog(abs(host.clock.now()) + 1, self.hard_states.saved_generation, self.wal.durable)
         self._end_writer: Final = LogEndWriter(host.disk, host.say)
         self._saving: dict[GroupId, Driver] = {}  # The replicas with saves that may not be durable yet.
@@ -78,6 +84,8 @@ class DurableLog:
                 self.keep_hard_state(driver, driver.log_damage)
         if self.hard_states.dirty:
             self.hard_states.flush()
+        for group_id, mark in self._needed_from.items():
+            self.wal.release(group_id, mark)  # The engine releases only entries that it knows.
 
     def add(self, driver: Driver) -> None:
         """Copy the hard state of a replica that joins after `start`. It promises nothing before the copy is durable."""
@@ -270,3 +278,12 @@ class DurableLog:
             if records is not None:
                 self.wal.replace(group_id, records)
                 self.wal.sync(self._synced)
+
+
+def _needed_by_only_member(host: HostCore, member: NodeId) -> dict[GroupId, Index]:
+    """The default group's first entry that a start needs, if no other member could ask for earlier ones."""
+    stored = stored_meta(host.store, DEFAULT_GROUP, stored_descriptor(host.descriptors, DEFAULT_GROUP))
+    if stored is None or {*stored.members.everyone()} != {member}:
+        return {}
+    # The last applied entry joins the log to the table. Its predecessor becomes the base of the engine's log.
+    return {DEFAULT_GROUP: stored.index - 1}

@@ -55,6 +55,7 @@ class Host(HostCore):
         flush_policy: FlushPolicy | None = None,
         signer: Signer | None = None,
         largest_row: int = 0,
+        skips_applied: bool = False,
         call_last: Callable[[Callable[[], None]], object] | None = None,
         say: Callable[[str], None] = lambda line: None,
         on_failure: Callable[[StorageError], None] = lambda failure: None,
@@ -62,8 +63,8 @@ class Host(HostCore):
         """Open the log, and write the identity into a new directory. `addresses`: the initial peer URLs.
 
         `signer`: for engines that sign. `largest_row`: size of the largest request in bytes, if known; a chunk of a
-        snapshot may be as large. `call_last`: see `Turns`. `say` gets messages for the operator. `on_failure` gets the
-        error that ends this member.
+        snapshot may be as large. `skips_applied`: see `DurableLog`. `call_last`: see `Turns`. `say` gets messages for
+        the operator. `on_failure` gets the error that ends this member.
 
         Raises Corruption for a log that the others can't repair, NewerFormat, WrongIdentity, OSError.
         """
@@ -74,7 +75,7 @@ class Host(HostCore):
         self.groups: Final[dict[GroupId, Group]] = {}
         self.signer: Final[Signer] = signer or NoSigner()
         self.read_memory: Final = ReadMemory()
-        self.log: Final = DurableLog(self, identity)
+        self.log: Final = DurableLog(self, identity, skips_applied)
         self.identity: Final = self.log.wal.identity
         self.turns: Final = Turns(self, self.log, call_last or clock.call_soon)
         self.flusher: Final = Flusher(self, self.log.own)
@@ -195,6 +196,11 @@ class Host(HostCore):
             return False
         copy.keep_members(group.meta.members)
         return True
+
+    def seal_log(self) -> None:
+        """Spare the next start the copy of the log's last segment: see `Wal.seal`. Blocks. Only `stop` may follow."""
+        if not self.stopped:
+            self.log.wal.seal()
 
     def stop(self) -> None:
         """Stop the host, and note the end of its log. As after a crash, only durable data remains."""

@@ -15,6 +15,7 @@ import contextlib
 import errno
 import operator
 import os
+import stat
 import threading
 import time
 from collections.abc import Callable
@@ -125,8 +126,8 @@ class Disk(Files, Protocol):
     """A directory without subdirectories. A file is durable once both it and the directory have been synced.
 
     Data that can be read need not be durable, and a later sync need not make it so: after a failed sync, the kernel may
-    keep the data in its cache, marked as written. That may have happened to an earlier process. So a process never
-    appends to an existing file. It writes all its data itself: to new files, or over the content of old ones.
+    keep the data in its cache, marked as written. That may have happened to an earlier process. So a process
+    writes all its data itself: to new files, or over the content of old ones. Only `reopen` is an exception.
     """
 
     def create(self, name: str, size: int = 0, reuse: bool = False) -> File:
@@ -137,6 +138,12 @@ class Disk(Files, Protocol):
 
         With `reuse`, the disk may overwrite the content of an existing file, instead of writing zeros in advance. A
         reader then sees zeros or old content after the end. The name of the existing file must have been synced.
+        """
+
+    def reopen(self, name: str, end: int, size: int) -> File:
+        """Continue a file at the offset `end`. All its earlier syncs must have succeeded. For start-up.
+
+        `size`: see `create`. Raises OSError if the file can't be changed in place.
         """
 
     def load(self, name: str, offset: int, size: int, done: Loaded) -> None:
@@ -235,6 +242,11 @@ class ThreadDisk:
     def create(self, name: str, size: int = 0, reuse: bool = False) -> File:
         file = _ThreadFile(self, name, size, reuse)
         self._metadata.append(file.create)
+        return file
+
+    def reopen(self, name: str, end: int, size: int) -> File:
+        file = _ThreadFile(self, name, size, reuse=False)
+        self.run(partial(file.reopen, end))
         return file
 
     def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
@@ -445,6 +457,16 @@ class _ThreadFile:
             self._write(held)
         if self._last:
             self._close()
+
+    def reopen(self, end: int) -> None:
+        """Open the existing file, to continue at this offset. Raises OSError."""
+        path, directory = self._disk.directory.locate(self._name), self._disk.directory.descriptor
+        status = os.lstat(path, dir_fd=directory)
+        if status.st_nlink > 1 or not stat.S_ISREG(status.st_mode):  # A copy made with `cp -al` must not change.
+            raise OSError(errno.EMLINK, "the file has another name", self._name)
+        self._descriptor = open_checked(path, os.O_RDWR, dir_fd=directory)
+        self._end = end
+        self._allocated = status.st_size
 
     def _write(self, data: bytes) -> None:
         if self._failure is not None:

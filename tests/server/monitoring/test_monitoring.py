@@ -56,6 +56,18 @@ def test_the_file_is_bounded_and_may_be_damaged(tmp_path):
     assert file.read()[-MAX_EVENTS:] == list(record.events) and len(file.read()) <= 2 * MAX_EVENTS
 
 
+def test_short_runs_append_to_the_file_within_its_bound(tmp_path):
+    for time in range(3):
+        file = EventFile(tmp_path, lambda job: job())
+        file.read()
+        file.add(event(time), [event(time)])
+    assert len(file.read()) == 3
+    (tmp_path / "events.jsonl").write_bytes((tmp_path / "events.jsonl").read_bytes() * MAX_EVENTS)
+    file.read()
+    file.add(event(3), [event(3)])
+    assert file.read() == [event(3)]
+
+
 def test_one_slow_sample_is_no_problem():
     threshold = Threshold(1)
     assert [place for place, value in enumerate([2, 0, 2, None, 2, 0, 2, 0, 0]) if threshold.changes(value)] == [4, 8]

@@ -17,7 +17,7 @@ import msgspec
 
 from ostraka.consensus.quorum import quorum_of
 from ostraka.errors import Corruption, MissingEntries
-from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, GroupId, Index, NodeId
 from ostraka.model.requests import Members
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.state_location import members_stored, stored_descriptor
@@ -29,15 +29,20 @@ RECOVERS: Final = "this member recovers its log from the others, and until then 
 
 
 def open_log(
-    host: HostCore, identity: Identity, copy: HardStates, hard_state_records: Callable[[GroupId], list[bytes]]
+    host: HostCore,
+    identity: Identity,
+    copy: HardStates,
+    hard_state_records: Callable[[GroupId], list[bytes]],
+    needed_from: dict[GroupId, Index],
 ) -> tuple[Wal, Replay]:
     """Open the log, or start a new one if it is damaged and can be recovered from the other members.
 
     `copy`: the second copy of the hard states. `hard_state_records`: the records with which a new segment begins.
+    `needed_from`: see `Wal.open`.
     """
     disk, size = host.disk, host.flush_policy.segment_size
     try:
-        wal, replay = Wal.open(disk, identity, hard_state_records, size)
+        wal, replay = Wal.open(disk, identity, hard_state_records, size, needed_from)
     except Corruption as damage:
         stored_identity = read_identity(disk)
         if stored_identity is None:

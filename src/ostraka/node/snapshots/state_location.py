@@ -111,10 +111,16 @@ def _log_start_key(group: GroupId) -> bytes:
     return group.to_bytes(8, "big") + b"log start"
 
 
+def stored_meta(store: Store, group: GroupId, descriptor: Descriptor) -> SnapshotMeta | None:
+    """The position of the group's durable state; None without a state."""
+    applied = store.table(descriptor.prefix(group)).get(APPLIED)
+    return None if applied is None else decode_meta(applied)
+
+
 def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:
     """The configuration in the group's durable state; None without a state."""
-    applied = store.table(descriptor.prefix(group)).get(APPLIED)
-    return None if applied is None else decode_meta(applied).members
+    meta = stored_meta(store, group, descriptor)
+    return None if meta is None else meta.members
 
 
 def record_decoder(kinds: Any) -> Callable[[bytes], Any]:

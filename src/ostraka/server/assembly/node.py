@@ -125,6 +125,7 @@ class ServerNode:
             flush_policy=platform.flush_policy,
             signer=platform.signer,
             largest_row=config.max_request_bytes,
+            skips_applied=platform.is_program and config.engine.name == "raft",  # A script starts often.
             call_last=platform.call_last,
             say=platform.say,
             on_failure=self._failed,

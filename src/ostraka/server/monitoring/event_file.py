@@ -27,15 +27,18 @@ class EventFile:
         """`run_later` runs jobs in their order, outside the event loop."""
         self._path: Final = data_dir / "events.jsonl"
         self._run_later: Final = run_later
-        self._lines_left = 0  # Lines that may be appended. The first write replaces the file, whose end may be torn.
+        self._lines_left = 0  # Lines that may be appended. 0: the next write replaces the file.
 
     def read(self) -> list[Event]:
         """The events in the undamaged lines."""
         events = []
         with suppress(OSError):
-            for line in self._path.read_bytes().splitlines():
+            data = self._path.read_bytes()
+            for line in data.splitlines():
                 with suppress(msgspec.DecodeError, UnicodeError):
                     events.append(msgspec.json.decode(line, type=Event))
+            if len(events) == data.count(b"\n") and data.endswith(b"\n"):  # It is neither damaged nor torn.
+                self._lines_left = max(2 * MAX_EVENTS - len(events), 0)
         return events
 
     def add(self, event: Event, kept: Collection[Event]) -> None:

@@ -111,6 +111,14 @@ class SimulatedDisk:
         self._change(lambda names: names.__setitem__(name, inode))
         return SimulatedFile(self, name, inode)
 
+    def reopen(self, name: str, end: int, size: int) -> SimulatedFile:
+        self._computer.effect(f"reopen {name}")
+        self._computer.count("a sealed log continued")
+        inode = self._existing(name)
+        inode.end = end
+        inode.pending.clear()
+        return SimulatedFile(self, name, inode)
+
     def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
         self._computer.effect(f"read {name}")
         assert not self._pending, f"{name} was read before a change of the directory was synced"

@@ -171,6 +171,10 @@ class SimulatedMember:
         member, handover = self.server.member, self.server.hand_over()
         deadline = self._world.now + member.request_timeout
 
+        def seal_and_exit() -> None:
+            member.host.seal_log()
+            _exit()
+
         def close_port() -> None:
             if not member.is_stopping:
                 member.stop()
@@ -178,7 +182,7 @@ class SimulatedMember:
                 self.computer.after(STOP_CHECK_INTERVAL, close_port)
             else:
                 self._world.counts["a handover"] += handover.has_transferred
-                handover.finish(_exit)
+                handover.finish(seal_and_exit)
 
         self.server.monitor.report_stop("")
         handover.transfer(close_port)

@@ -130,6 +130,9 @@ class SplitDisk:
     def create(self, name: str, size: int = 0, reuse: bool = False) -> File:
         return self._disk_of(name).create(name, size, reuse)
 
+    def reopen(self, name: str, end: int, size: int) -> File:
+        return self._disk_of(name).reopen(name, end, size)
+
     def read(self, name: str, size: int = -1, offset: int = 0) -> bytes:
         return self._disk_of(name).read(name, size, offset)
 

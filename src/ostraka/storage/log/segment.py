@@ -16,14 +16,14 @@ torn last one.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from struct import Struct
 from typing import Final, NamedTuple
 
 import google_crc32c
 
 from ostraka.errors import Corruption, NewerFormat
-from ostraka.storage.disk import BLOCK
+from ostraka.storage.disk import BLOCK, Files
 from ostraka.storage.identity import Identity
 
 FORMAT = 1
@@ -42,6 +42,7 @@ _CRC: Final = Struct("<I")
 HEADER_SIZE: Final = _PRELUDE.size + 4 + _POSITION.size + 4
 BATCH_SIZE: Final = _BATCH.size + 4
 RECORD_SIZE: Final = 4 + _RECORD.size
+PART_BYTES = 256 << 10  # Bytes that `read_parts` reads at once, unless a batch is larger.
 
 _extend: Final = google_crc32c.extend
 
@@ -70,7 +71,7 @@ class BatchPosition(NamedTuple):
 
 
 class Contents(NamedTuple):
-    """The content of a segment."""
+    """The content of a segment, or of a part of it."""
 
     header: Header
     seed: int  # Checksum of the header.
@@ -81,7 +82,7 @@ class Contents(NamedTuple):
     torn: int  # Full size of the torn batch after the end; 0 if there is none, or if its header is torn, too.
     # (position, end offset, records) of each batch after the carried one.
     batches: list[tuple[BatchPosition, int, list[Record]]]
-    data: bytes  # All bytes of the segment.
+    data: bytes  # The bytes that were read.
 
 
 class Readable(NamedTuple):
@@ -128,20 +129,9 @@ def read_segment(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Cont
 
     `unreadable`: the offsets of blocks that can't be read.
     """
-    header, seed = _decode_header(name, data)
-    records: list[Record] = []
-    batches: list[tuple[BatchPosition, int, list[Record]]] = []
-    offset, chain, following = HEADER_SIZE, seed, header.first
-    carried = True
-    while (batch := _decode_batch(data, offset, seed, chain, following, carried)) is not None:
-        position = BatchPosition(header.number, offset, seed, chain, following)
-        batch_records, offset, chain = batch
-        records += batch_records
-        if not carried:
-            following += len(batch_records)
-            batches.append((position, offset, batch_records))
-        carried = False
-    if carried:
+    contents = _decode_batches(_without_batches(name, data), data, 0)
+    seed, offset, chain, following = contents.seed, contents.end, contents.chain, contents.next
+    if offset == HEADER_SIZE:
         raise Corruption(
             f"{name}, offset {offset}, sequence {following}: the first batch, which has the hard states, is damaged"
         )
@@ -154,10 +144,30 @@ def read_segment(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Cont
         )
     if lost := _unreadable_records(name, data, unreadable, offset, chain, following):
         raise Corruption(lost)
-    torn = 0
-    if _has_batch_header(data, offset, seed):
-        torn = BATCH_SIZE + int(_BATCH.unpack_from(data, offset)[2])
-    return Contents(header, seed, records, offset, chain, following, torn, batches, data)
+    return contents._replace(torn=_batch_size(data, offset, seed))
+
+
+def read_parts(files: Files, name: str) -> Iterator[Contents]:
+    """Read a segment's batches with little memory. Raises Corruption, NewerFormat, OSError.
+
+    It does not examine the bytes after the last batch, so the caller must know where the segment ends.
+    """
+    before = _without_batches(name, files.read(name, HEADER_SIZE))
+    size = PART_BYTES
+    while True:
+        data = files.read(name, size, before.end)
+        part = _decode_batches(before, data, before.end)
+        needed = _batch_size(data, 0, before.seed)
+        if part.end > before.end:
+            yield part
+            before = part
+            size = PART_BYTES
+        elif needed > size:
+            size = needed
+        elif needed or before.end == HEADER_SIZE:
+            raise Corruption(f"{name}, offset {before.end}, sequence {before.next}: damaged or torn")
+        else:
+            return
 
 
 def read_undamaged(name: str, data: bytes, unreadable: Sequence[int] = ()) -> Readable:
@@ -201,6 +211,29 @@ def read_batches(name: str, data: bytes, position: BatchPosition) -> list[Record
         records += batch_records
         following += len(batch_records)
     return records
+
+
+def _without_batches(name: str, data: bytes) -> Contents:
+    header, seed = _decode_header(name, data)
+    return Contents(header, seed, [], HEADER_SIZE, seed, header.first, 0, [], b"")
+
+
+def _decode_batches(before: Contents, data: bytes, start: int) -> Contents:
+    """The whole batches that follow `before`. `data`: the segment's bytes from the offset `start` on."""
+    header, seed, offset, chain, following = before.header, before.seed, before.end, before.chain, before.next
+    records: list[Record] = []
+    batches: list[tuple[BatchPosition, int, list[Record]]] = []
+    carried = offset == HEADER_SIZE
+    while (batch := _decode_batch(data, offset - start, seed, chain, following, carried)) is not None:
+        position = BatchPosition(header.number, offset, seed, chain, following)
+        batch_records, end, chain = batch
+        offset = start + end
+        records += batch_records
+        if not carried:
+            following += len(batch_records)
+            batches.append((position, offset, batch_records))
+        carried = False
+    return Contents(header, seed, records, offset, chain, following, 0, batches, data)
 
 
 def _decode_header(name: str, data: bytes) -> tuple[Header, int]:
@@ -293,6 +326,11 @@ def _has_batch_header(data: bytes, at: int, seed: int) -> bool:
     """True if a batch of this segment begins here, though it may be incomplete."""
     end = at + _BATCH.size
     return end + 4 <= len(data) and _crc_at(data, end) == _extend(seed, data[at:end])
+
+
+def _batch_size(data: bytes, at: int, seed: int) -> int:
+    """The full size of the batch that begins here, though it may be incomplete. 0: none begins here."""
+    return BATCH_SIZE + int(_BATCH.unpack_from(data, at)[2]) if _has_batch_header(data, at, seed) else 0
 
 
 def _crc_at(data: bytes, offset: int) -> int:

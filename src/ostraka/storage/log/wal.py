@@ -6,8 +6,12 @@ cut off. All other damage before the log's end concerns durable data, and is rep
 state is safe elsewhere can then `renew` the log. The same holds for a log that has lost its end: see `log_end`.
 
 After a failed sync, the log accepts nothing more, and the process ends. The next process may read the failed batch from
-the kernel's cache, although the disk never gets it. So each start writes the last segment to a new file, syncs it, and
+the kernel's cache, although the disk never gets it. So a start writes the last segment to a new file, syncs it, and
 continues there. Earlier segments were synced before the last one began.
+
+An orderly stop spares the next start this copy with a *seal*: the file `NEW_SEGMENT` with only the header that the next
+segment would have. It names the log's end, and proves that all syncs up to there succeeded. Each start, also that of an
+earlier release, removes or replaces this file before it changes the log.
 
 The `mark` of an entry is its log index; other records (hard state) have none. The oldest segment is deleted when all
 groups have released its marks. Records without marks are deleted with it, so each new segment starts with the current
@@ -30,9 +34,10 @@ mistaken for a torn write. Request it when the log has been quiet for a while.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -54,6 +59,7 @@ from ostraka.storage.log.segment import (
     encode_batch,
     encode_header,
     read_batches,
+    read_parts,
     read_segment,
     read_undamaged,
     require_known,
@@ -85,7 +91,7 @@ Loaded = Callable[[list[bytes], StorageError | None], None]
 """Called with the payloads, or with the error."""
 
 NEW_SEGMENT: Final = "wal.new"
-"""The file of the next segment until it gets its name. It may be a spare file: that of a deleted segment."""
+"""The file of the next segment until it gets its name. It may be a deleted segment's spare file, or the seal."""
 SEGMENT_NAME: Final = re.compile(r"wal-\d{16}")  # A user's copies, such as `wal-….bak`, don't match.
 _ASIDE: Final = "damaged-"
 """Prefix of the names of damaged segments that were set aside."""
@@ -131,25 +137,30 @@ class Wal:
 
     @classmethod
     def open(
-        cls, disk: Disk, wanted: Identity, carry: Callable[[int], Sequence[bytes]], segment_size: int = SEGMENT_SIZE
+        cls,
+        disk: Disk,
+        wanted: Identity,
+        carry: Callable[[int], Sequence[bytes]],
+        segment_size: int = SEGMENT_SIZE,
+        needed_from: Mapping[int, int] | None = None,
     ) -> tuple[Wal, Replay]:
         """Open the directory's log, and return it with its records. Blocks.
 
         A new directory gets the identity `wanted`. Otherwise cluster and member must be the same, and the directory's
         disk id is used (`wal.identity`). `carry(group)` returns the group's current hard state, with which a new
-        segment starts. Raises Corruption, NewerFormat, WrongIdentity, OSError.
+        segment starts. `needed_from`: for some groups, a mark; their entries before the first one that reaches it are
+        checked, but not returned. Raises Corruption, NewerFormat, WrongIdentity, OSError.
         """
         identity = read_identity(disk)
         if identity is None:
             return cls._begin(disk, wanted, carry, segment_size), {}
         wanted._replace(disk=identity.disk).require(identity, identities.FILE)
-        segments: list[Contents] = []
-        for contents in read_segments(disk, identity):
-            if segments:
-                segments[-1] = segments[-1]._replace(data=b"")  # Only the last segment is written again.
-            segments.append(contents)
         wal = cls(disk, identity, carry, segment_size)
-        return wal, wal._recover(segments)
+        replay = wal._open_sealed(needed_from or {})
+        if replay is None:
+            wal = cls(disk, identity, carry, segment_size)
+            replay = wal._recover(needed_from or {})
+        return wal, replay
 
     @classmethod
     def renew(
@@ -251,6 +262,21 @@ class Wal:
             self.append(group, payload, mark)
         self._replaced.append(group)
 
+    def is_writing(self) -> bool:
+        """True while a sync or the removal of a segment is under way."""
+        return self._failure is None and (self._busy or self._removing)
+
+    def seal(self) -> None:
+        """Write the seal, unless the log has failed or `is_writing`. Blocks. Afterwards, it can only be closed."""
+        if self._failure is not None or self.is_writing():
+            return
+        self._busy = True
+        with suppress(OSError):  # Then the next start copies the last segment.
+            with contextlib.closing(self._disk.create(NEW_SEGMENT)) as file:
+                file.append(self._next_header()[0])
+                file.flush("wal.seal")
+            self._disk.flush_dir("wal.seal.name")
+
     def close(self) -> None:
         """Close the log. Unsynced records are lost, and no callback is called."""
         self._told, self._waiting = [], []
@@ -326,10 +352,12 @@ class Wal:
 
     def _head(self, carried: Sequence[Record]) -> tuple[bytes, int, int]:
         """The header of the next segment with the carried records, the header's checksum, and the last checksum."""
-        new_header = Header(self.identity, self._number + 1, self.durable + 1, self._end, self._chain)
-        header, seed = encode_header(new_header)
+        header, seed = self._next_header()
         batch, chain = encode_batch(seed, seed, self.durable + 1, self.durable, carried, carried=True)
         return header + batch, seed, chain
+
+    def _next_header(self) -> tuple[bytes, int]:
+        return encode_header(Header(self.identity, self._number + 1, self.durable + 1, self._end, self._chain))
 
     def _adopt(self, file: File, number: int, seed: int, chain: int, end: int) -> None:
         self._segments.append((number, {}))
@@ -496,29 +524,60 @@ class Wal:
         wal._adopt(file, 1, seed, chain, len(head))
         return wal
 
-    def _recover(self, segments: Sequence[Contents]) -> Replay:
-        replay: Replay = {}
-        for contents in segments:
-            marks: dict[int, int] = {}
-            self._segments.append((contents.header.number, marks))
-            self._index.append(SegmentIndex(contents.header.number, contents.seed))
-            for position, end, records in contents.batches:
-                self._note(marks, records)
-                self._index[-1].add(position, end, records)
-            for group, payload, mark in contents.records:
-                self._released.setdefault(group, 0)
-                replay.setdefault(group, []).append((payload, mark))
+    def _open_sealed(self, needed_from: Mapping[int, int]) -> Replay | None:
+        """Continue in the last segment's file. None: no seal allows that, and no file was changed."""
+        disk = self._disk
+        try:
+            seal = disk.read(NEW_SEGMENT, HEADER_SIZE + 1) if NEW_SEGMENT in disk.names() else b""
+            if len(seal) != HEADER_SIZE:
+                return None
+            replay, _ = self._replay(read_segments(disk, self.identity, in_parts=True), needed_from)
+            if seal != self._next_header()[0]:
+                return None
+            self._file = disk.reopen(segment_name(self._number), self._end, self._segment_size)
+        except (Corruption, OSError):  # `_recover` tells damage from a torn write and from harmless bad sectors.
+            return None
+        self._index = open_retained(disk, self._index[0]) + self._index
+        disk.remove(NEW_SEGMENT)
+        disk.flush_dir("wal.unseal")
+        return replay
+
+    def _recover(self, needed_from: Mapping[int, int]) -> Replay:
+        """Continue in a copy of the last segment."""
+        replay, last = self._replay(read_segments(self._disk, self.identity), needed_from)
         self._index = open_retained(self._disk, self._index[0]) + self._index
-        last = segments[-1]
-        self._number, self._seed, self._chain = last.header.number, last.seed, last.chain
-        self.torn, self._end = last.torn, last.end
-        self._last = self.durable = last.next - 1
         self._file = self._disk.create(NEW_SEGMENT, self._segment_size)
+        # A second read could return other bytes than those that were checked.
         self._file.append(last.data[: last.end])
         self._file.flush("wal.recovery")
         self._disk.rename(NEW_SEGMENT, segment_name(self._number))
         self._disk.flush_dir("wal.recovery.name")
         return replay
+
+    def _replay(self, parts: Iterable[Contents], needed_from: Mapping[int, int]) -> tuple[Replay, Contents]:
+        """Index the log, and go to its end. Returns the needed records, and the last part."""
+        replay: Replay = {}
+        skipped_below = dict(needed_from)
+        last: Contents | None = None
+        for last in parts:
+            if not self._segments or self._segments[-1][0] != last.header.number:
+                self._segments.append((last.header.number, {}))
+                self._index.append(SegmentIndex(last.header.number, last.seed))
+            for position, end, records in last.batches:
+                self._note(self._segments[-1][1], records)
+                self._index[-1].add(position, end, records)
+            for group, payload, mark in last.records:
+                self._released.setdefault(group, 0)
+                if 0 < mark < skipped_below.get(group, 0):
+                    continue
+                if mark:
+                    skipped_below.pop(group, None)  # A later record with a lower mark may replace this one.
+                replay.setdefault(group, []).append((payload, mark))
+        assert last is not None, "a log without segments is damaged"
+        self._number, self._seed, self._chain = last.header.number, last.seed, last.chain
+        self.torn, self._end = last.torn, last.end
+        self._last = self.durable = last.next - 1
+        return replay, last
 
 
 class _Wanted(NamedTuple):
@@ -552,23 +611,28 @@ def _segment_names(disk: Files) -> list[str]:
     return [name for name in disk.names() if SEGMENT_NAME.fullmatch(name)]
 
 
-def read_segments(disk: Files, identity: Identity) -> Iterator[Contents]:
-    """Read all segments, and check their order and end. Raises Corruption, NewerFormat, WrongIdentity, OSError."""
+def read_segments(disk: Files, identity: Identity, in_parts: bool = False) -> Iterator[Contents]:
+    """Read all segments, and check their order and end. Raises Corruption, NewerFormat, WrongIdentity, OSError.
+
+    `in_parts`: see `read_parts`.
+    """
     noted = log_end.noted_sequence(disk, identity)  # First, or a running member could note records that we missed.
     names = _segment_names(disk)
     if not names:
         raise Corruption(_MISSING_LOG)
     before: Contents | None = None
     for name in names:
-        contents = read_segment(name, *read_around_errors(disk, name))
+        parts = read_parts(disk, name) if in_parts else iter([read_segment(name, *read_around_errors(disk, name))])
+        contents = next(parts)
         header = contents.header
         identity.require(header.identity, name)
         if name != segment_name(header.number):
             raise Corruption(f"{name}, offset 0: this is {segment_name(header.number)} under another name")
         if before is not None:
             _check_succession(before, header)
-        before = contents
-        yield contents
+        for part in itertools.chain([contents], parts):
+            before = part
+            yield part
     if before is not None and before.next <= noted:
         raise Corruption(_shortened(before, noted))
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from contextlib import suppress
 from itertools import zip_longest
 from operator import itemgetter
@@ -125,6 +126,10 @@ class HistoryFiles:
         """True if the deletions in this file of any family wait until a rewrite is worth its cost."""
         is_sorted = self.is_automatic is False and 0 < file["level"] < LAST_LEVEL
         return is_sorted and self._families.family_of(file["start_key"]) is self._families.history
+
+    def wait(self, timeout: float) -> None:
+        """Wait for at most this many seconds until the compactions that `flushed` has begun are done."""
+        futures.wait([self._worker.submit(lambda: None)], timeout)
 
     def close(self) -> None:
         """Wait for the running step. Interrupt RocksDB's compactions first."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -39,6 +39,9 @@ PARTS_PER_FREE_SPACE: Final = 16
 READER_CHECK_SECONDS: Final = 0.05
 """Interval of the checks while a rewrite waits for readers."""
 
+COMPACTION_CHECK_SECONDS: Final = 0.002
+"""The same while a short run waits for compactions."""
+
 QUICK_MEMTABLE_BYTES: Final = 4 << 20
 """Size of memtables up to which a compaction takes a fraction of a second, so that writes can wait for it."""
 
@@ -53,6 +56,17 @@ FLUSHES_PER_MERGE: Final = 64
 
 SMALL_FILES_PER_MEMTABLE: Final = 16
 """A file of the history is small if it is smaller than a memtable's size divided by this number."""
+
+MERGES_AFTER_SHORT_RUN: Final = ((1024, FILES_PER_COMPACTION), (SMALL_FILES_PER_MEMTABLE, 32))
+"""The merges of the history's files after a short run: (files of the largest size per memtable, files that may stay).
+
+The smallest files are merged among themselves first, so that a few new rows don't rewrite megabytes."""
+
+MAX_SMALL_FLUSHED_FILES: Final = 24
+"""Number of small files at level 0, in all families, above which a short run waits for RocksDB's compactions."""
+
+CLOSING_TIMEOUT: Final = 10.0
+"""Seconds for which it waits."""
 
 MAX_MANIFEST_BYTES = 4 << 20
 """Size of RocksDB's MANIFEST after which it begins a new one. Each flush adds a few hundred bytes. Each start and each
@@ -168,6 +182,32 @@ class Compactor:
         family.compact_range(start, end, _rewriting_options())  # It first flushes all families.
         self.flushed()
 
+    def finish_short_run(self, begin_compactions: Callable[[], None]) -> None:
+        """Merge the small files that short runs leave. They end before a compaction does. Raises RocksDB's errors."""
+        if self._flushes >= FILES_PER_COMPACTION or self._waiting or not self.has_spare_space():
+            return
+        size = self._memtable // SMALL_FILES_PER_MEMTABLE
+        flushed = [file for file in self._families.common.live_files() if file["level"] == 0 and file["size"] < size]
+        if len(flushed) > MAX_SMALL_FLUSHED_FILES:
+            begin_compactions()
+            self.history.flushed()
+            deadline = perf_counter() + CLOSING_TIMEOUT
+            self.history.wait(CLOSING_TIMEOUT)
+            while self._is_compacting() and perf_counter() < deadline:
+                sleep(COMPACTION_CHECK_SECONDS)
+        if self._families.history is not None:
+            for per_memtable, max_files in MERGES_AFTER_SHORT_RUN:
+                self._merge_small_files(per_memtable, max_files)
+
+    def _is_compacting(self) -> bool:
+        """True while one of RocksDB's own compactions runs, or is about to."""
+        families = [self._families.common]
+        if self._families.history is not None and self.history.is_automatic:
+            families.append(self._families.history)
+        is_due = any(self._value(family, "rocksdb.compaction-pending") for family in families)
+        is_running = self._property("rocksdb.num-running-compactions") > 0
+        return (is_due or is_running) and not self._property("rocksdb.background-errors")
+
     def close(self) -> None:
         """Interrupt a running compaction. Afterwards, the database can only be closed."""
         self._closing = self.live_data.closing = True
@@ -193,20 +233,22 @@ class Compactor:
                 f"but the disk of {self._path} has {disk.free}: make room there"
             )
 
-    def _merge_small_files(self) -> None:
-        """Merge small files of the history if their ranges of keys are next to each other.
+    def _merge_small_files(
+        self, per_memtable: int = SMALL_FILES_PER_MEMTABLE, max_files: int = FILES_PER_COMPACTION
+    ) -> None:
+        """Merge small files of the history if more than `max_files` have ranges of keys next to each other.
 
         RocksDB itself only merges files whose ranges overlap. Raises Overloaded if the disk has no space for the merged
         files. The next call then tries again.
         """
         options = _rewriting_options()
-        size = self._memtable // SMALL_FILES_PER_MEMTABLE
+        size = self._memtable // per_memtable
         files = self._families.files(self._families.history)
         entangled = {file["name"] for file in overlapping(files)}
         files.sort(key=itemgetter("start_key"))
         for can_merge, group in groupby(files, lambda file: file["size"] < size and file["name"] not in entangled):
             small = list(group)
-            if can_merge and len(small) > FILES_PER_COMPACTION:
+            if can_merge and len(small) > max_files:
                 self._require_space(sum([file["size"] for file in small]))
                 self._families.history.compact_range(small[0]["start_key"], small[-1]["end_key"], options)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from heapq import merge
 from itertools import islice
@@ -159,6 +159,7 @@ class RocksStore(RocksReader):
         self._memtable: Final = memtable
         self._most_unflushed: Final = 4 * memtable
         self._written = self._flushed = 0  # Bytes of all commits, and of those before the last flush.
+        self._is_closing = False
         self._has_space = False  # True after `stalled` has returned False, until the next write.
         options: Any = rocksdict.WriteOptions()  # rocksdict's stub declares the property as a method.
         options.disable_wal = True
@@ -309,8 +310,11 @@ class RocksStore(RocksReader):
         self._deleted.remove = None
         self.prefetcher.close()
         self._flusher.shutdown()
+        self._is_closing = True
         try:
             self._flush_db()
+            with suppress(Exception):  # All rows are durable, and the next run tries again.
+                self._rewriting.finish_short_run(self._begin_compactions)
         finally:
             self._rewriting.close()
             self._families.close()
@@ -363,11 +367,16 @@ class RocksStore(RocksReader):
             written = self._written
             self._families.flush()
             self._flushed = max(self._flushed, written)
-            if self._delays_compactions:
-                self._families.common.set_options({"disable_auto_compactions": "false"})
-                self._delays_compactions = False
+            if not self._is_closing:
+                self._begin_compactions()
         except Exception as error:
             raise self._failure(error) from error
+
+    def _begin_compactions(self) -> None:
+        """End the delay of the common family's compactions. Raises RocksDB's errors."""
+        if self._delays_compactions:
+            self._families.common.set_options({"disable_auto_compactions": "false"})
+            self._delays_compactions = False
 
 
 class _Cursor:

@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
-from ostraka.server.tasks.disk_space import RESERVE_BYTES, RESERVE_FILE
+from ostraka.server.tasks.disk_space import RESERVE_FILE, RESERVE_STEP_BYTES
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.recorder import until
@@ -33,7 +33,7 @@ def test_a_cluster_runs_without_functions_that_some_pythons_lack(tmp_path: Path)
             for number in range(30):
                 client.put(f"{number}", b"v" * 1000)
         reserve = cluster.nodes[0].data / RESERVE_FILE
-        until(lambda: reserve.exists() and reserve.stat().st_size == RESERVE_BYTES, "it has its reserve", cluster)
+        until(lambda: reserve.exists() and reserve.stat().st_size == RESERVE_STEP_BYTES, "it has its reserve", cluster)
         for node in cluster.nodes:
             node.kill()
             cluster.launch(node)

@@ -33,6 +33,9 @@ MAX_SEGMENTS: Final = 8
 MAX_SEGMENTS_FOR_SHORT_LOGS: Final = 2
 """The same for groups whose entries take less than a 64th of a segment. Fewer segments make a start faster."""
 
+MIN_GROWTH_BYTES: Final = 256 << 10
+"""`on_growth` is called whenever the bytes written since the start have grown by a quarter, and at least by these."""
+
 _AFTER_ALL_ENTRIES: Final[Index] = 1 << 62
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -53,6 +56,8 @@ class DurableLog:
         self.wal, self._replay = open_log(host, identity, self.hard_states, self._hard_state_records, self._needed_from)
         self.own: Final = OwnLog(abs(host.clock.now()) + 1, self.hard_states.saved_generation, self.wal.durable)
         self._end_writer: Final = LogEndWriter(host.disk, host.say)
+        self.on_growth: Callable[[], None] = lambda: None  # Called before the new records count as durable.
+        self._growth_due = MIN_GROWTH_BYTES
         self._saving: dict[GroupId, Driver] = {}  # The replicas with saves that may not be durable yet.
         self._unsynced = False  # True if the log has records for which no sync was requested.
         self._durable = 0  # Sequence number up to which the log is durable.
@@ -186,6 +191,10 @@ class DurableLog:
         if error is not None:
             self._host.fail(StorageError(f"the write-ahead log could not be synced: {error}"))
             return
+        written = self.wal.written
+        if written >= self._growth_due:
+            self._growth_due = written + max(written // 4, MIN_GROWTH_BYTES)
+            self.on_growth()
         self._durable_mark_due = True
         self._durable = sequence
         self._host.unless_stalled(self._report_durable)  # For the engines, a stalled store is like a slow disk.

@@ -176,6 +176,24 @@ def test_a_node_on_a_full_disk_uses_its_reserve(small: Cluster, count: int) -> N
     assert {len(pairs) for _, pairs in settled(small).values()} == {1}
 
 
+@pytest.mark.skipif(CONSENSUS == "pbft", reason="it needs four members")
+@pytest.mark.parametrize("values", [2, 60])
+def test_the_reserve_keeps_up_with_a_burst_of_writes(tmp_path: Path, values: int) -> None:
+    """The member is killed after its last reply, and another program takes all space."""
+    with on_disks(tmp_path, 1, FULL_SCALE_BYTES) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
+        [node], value = cluster.nodes, os.urandom(100_000)
+        assert (node.data / RESERVE_FILE).stat().st_size < 5_000_000
+        for number in range(values):
+            client.put(f"k{number}", value)
+        node.kill()
+        fill(node, 0)
+        cluster.launch(node)
+        assert [pair.value for pair in despite_restarts(partial(client.range, prefix="k")).kvs] == [value] * values
+        assert client.delete(prefix="k").deleted == values
+        client.compact(client.range(prefix="k").revision)
+        client.call("/etcdserverpb.Maintenance/Defragment", etcd.DefragmentRequest())
+
+
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="its members keep several checkpoints")
 def test_a_volume_of_64_mib_accepts_writes_and_recovers_after_deletions(tmp_path: Path) -> None:
     """Several clients fill it at full speed."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 from pathlib import Path
 from typing import Any
 
@@ -304,6 +306,36 @@ def test_the_reserve_is_released_on_a_full_disk(tmp_path: Path, monkeypatch: pyt
     waits: list[float] = []
     disk_space.wait_for_space(tmp_path, sleep=waits.append)
     assert len(waits) == 2
+
+
+def test_the_reserve_grows_with_the_data_and_survives_a_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    def fail(descriptor, offset, size):
+        os.ftruncate(descriptor, size - 1)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    def reserve_after(name, size):
+        (tmp_path / name).write_bytes(bytes(size))
+        disk_space.keep_reserve(tmp_path)
+        return (tmp_path / disk_space.RESERVE_FILE).stat().st_size >> 20
+
+    monkeypatch.setattr(disk_space, "volume_scale", lambda directory: 1 / 6)
+    (tmp_path / "table").mkdir()
+    assert reserve_after("other", 1 << 20) == 4
+    assert reserve_after("wal-0000000000000001", 1 << 20) == 8
+    with monkeypatch.context() as full:
+        full.setattr(os, "posix_fallocate", fail, raising=False)
+        full.setattr(disk_space, "free_bytes", lambda directory: 0)
+        assert reserve_after("table/rows", 4 << 20) == 8
+        disk_space.wait_for_space(tmp_path, sleep=lambda seconds: pytest.fail("a start must try the reserve"))
+    assert reserve_after("table/rows", 4 << 20) == 16
+
+
+@pytest.mark.parametrize(("free", "grows"), [(MIN_FREE_BYTES, True), (MIN_FREE_BYTES - 1, False)])
+def test_the_reserve_follows_the_log_between_two_checks(free, grows):
+    scene, kept = Scene(), []
+    scene.free, scene.keep = free, lambda: kept.append(True)
+    scene.world.member.host.log.on_growth()
+    assert bool(kept) == grows
 
 
 @pytest.mark.parametrize(("used", "compactions"), [(40, 0), (60, 1), (110, 1)])

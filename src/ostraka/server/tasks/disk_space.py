@@ -2,8 +2,8 @@
 
 The alarm is an entry in the log. While it is raised, all members refuse requests that need more space, so that
 deletions and compactions can still be written. Each member also keeps a reserve file without contents, in case another
-program fills its disk. A member deletes the file if it starts on a full disk, or if the disk has no space to compact
-deleted data. It creates the file again when there is space.
+program fills its disk. The file grows with the data. A member deletes it if it starts on a full disk, or if the disk
+has no space to compact deleted data. It creates the file again when there is space.
 
 Each node also reports its headroom to the planner. A data node does only that: its alarm would stop all writes.
 
@@ -26,22 +26,33 @@ from typing import Final
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, SetAlarm, Sweep
 from ostraka.errors import OstrakaError, Overloaded
+from ostraka.files import directory_size
+from ostraka.links import open_checked
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.member import Member
+from ostraka.storage.log.log_directory import log_directory
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
-from ostraka.system.files import free_bytes, open_file, volume_bytes
+from ostraka.storage.table.table import STORE_DIRECTORY
+from ostraka.system.files import free_bytes, volume_bytes
 
 MIN_FREE_BYTES: Final = 96 << 20
 """Free bytes below which a disk counts as full: a flush of the table must still fit."""
 RECOVERED_FREE_BYTES: Final = 128 << 20
 """Free bytes above which a full disk counts as recovered."""
 RESERVE_BYTES: Final = 96 << 20
-"""Size of the reserve file in bytes. A starting member needs this space to flush the entries that it replays."""
+"""Maximum size of the reserve file in bytes. A starting member needs its space to flush the entries that it replays."""
+RESERVE_STEP_BYTES: Final = 4 << 20
+"""The reserve file begins with this size, and grows by multiples of it."""
+RESERVE_PER_BYTE: Final = 6
+"""Bytes of the reserve for each byte of log and table.
+
+A start copies the log's last segment, and flushes rows of up to twice the log's size. Then a rewrite needs twice the
+size of the table. The rest is for deletions, and for the writes since the reserve last grew."""
 RESERVE_FILE: Final = "reserve"
 FULL_SCALE_BYTES: Final = 1 << 30
 """Volume size in bytes below which the sizes above are reduced."""
@@ -129,6 +140,7 @@ class DiskSpaceMonitor:
         self._member.host.headroom = self._headroom_in_files
         self._member.host.free_disk_bytes = lambda: self._free() - self._recovered_free
         self._member.host.disk_margin = self._recovered_free
+        self._member.host.log.on_growth = self._grow_reserve
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
 
@@ -263,11 +275,18 @@ class DiskSpaceMonitor:
             checked(reason != "")
         if not reason and not is_low:
             self._reserves.keep()
+        else:
+            self._grow_reserve()
         if member.group.snapshots.guard.lacks_space:
             if is_raised or self._has_proposed:
                 spawn(member.host, self._withdraw_alarm(), key="space alarm")
         elif bool(reason) != is_raised:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
+
+    def _grow_reserve(self) -> None:
+        """Let the reserve follow the data while puts are accepted. The disk may be full before the next check."""
+        if self._reserves.exist() and self._free() >= self.min_free:
+            self._reserves.keep()
 
     def _is_mostly_dead(self) -> bool:
         """True if a rewrite would free more than it writes. RocksDB alone keeps deleted rows while no writes come."""
@@ -399,24 +418,52 @@ def volume_scale(directory: Path) -> float:
     return min(1.0, volume_bytes(directory) / FULL_SCALE_BYTES)
 
 
-def _reserve_bytes(directory: Path) -> int:
+def _max_reserve_bytes(directory: Path) -> int:
     return int(RESERVE_BYTES * volume_scale(directory))
 
 
-def keep_reserve(directory: Path) -> None:
-    """Create the reserve file if it doesn't exist."""
-    path, size = directory / RESERVE_FILE, _reserve_bytes(directory)
-    if path.exists():
-        return
+def _reserve_bytes(directory: Path) -> int:
+    """The size of the reserve for the current data. Raises OSError."""
+    size = 0
+    for segment in log_directory(directory).glob("wal-*"):
+        size += _file_bytes(segment)
+    with suppress(FileNotFoundError):  # A directory of `--wal-dir` has no table.
+        size += directory_size(directory / STORE_DIRECTORY)
+    steps = RESERVE_PER_BYTE * size // RESERVE_STEP_BYTES + 1
+    return min(steps * RESERVE_STEP_BYTES, _max_reserve_bytes(directory))
+
+
+def _file_bytes(path: Path) -> int:
     try:
-        with open(path, "xb", opener=open_file) as file:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def keep_reserve(directory: Path) -> None:
+    """Create the reserve file, or let it grow with the data. After a failure, the next check tries again."""
+    path = directory / RESERVE_FILE
+    with suppress(OSError):
+        before = _file_bytes(path)
+        if before < _max_reserve_bytes(directory) and before < (size := _reserve_bytes(directory)):
+            _extend_reserve(path, before, size)
+
+
+def _extend_reserve(path: Path, before: int, size: int) -> None:
+    """Raises OSError, and then leaves the file as it was."""
+    with open(path, "r+b" if before else "wb", buffering=0, opener=open_checked) as file:
+        try:
             if hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(file.fileno(), 0, size)
             else:
-                for _ in range(0, size, len(_ZEROS)):
-                    file.write(_ZEROS)
-    except OSError:  # The next check tries again. A member can work without the file.
-        release_reserve(directory)
+                file.seek(before)
+                for offset in range(before, size, len(_ZEROS)):
+                    file.write(_ZEROS[: size - offset])
+        except OSError:
+            file.truncate(before)
+            if not before:
+                path.unlink()
+            raise
 
 
 def release_reserve(directory: Path) -> None:
@@ -428,10 +475,10 @@ def release_reserve(directory: Path) -> None:
 def release_reserve_if_full(directory: Path) -> None:
     """Delete the retained segments and the reserve file if the disk is full. A member calls this when it starts."""
     for retained in sorted(retained_files(directory)):
-        if free_bytes(directory) < _reserve_bytes(directory):
+        if free_bytes(directory) < _max_reserve_bytes(directory):
             retained.unlink()
     path = directory / RESERVE_FILE
-    if path.exists() and free_bytes(directory) < _reserve_bytes(directory):
+    if path.exists() and free_bytes(directory) < _max_reserve_bytes(directory):
         free = free_bytes(directory) >> 20
         log.warning("the disk of %s has %d MiB left: the reserve file is deleted", directory, free)
         path.unlink()
@@ -444,9 +491,10 @@ def wait_for_space(directory: Path, sleep: Callable[[float], None] = time.sleep)
     because a starting member deletes them.
     """
     paths = [directory / RESERVE_FILE, directory / NEW_SEGMENT, *retained_files(directory)]
-    needed = _reserve_bytes(directory)
+    # The data may have outgrown the reserve a moment ago. If a start fails with it, the file is gone at the next call.
+    needed = min(_reserve_bytes(directory), _file_bytes(directory / RESERVE_FILE) or RESERVE_BYTES)
     logged = False
-    while free_bytes(directory) + sum(path.stat().st_size for path in paths if path.exists()) < needed:
+    while free_bytes(directory) + sum(map(_file_bytes, paths)) < needed:
         if not logged:
             log.critical(
                 "this member waits until the disk of %s has %d MiB free: delete other files there, or enlarge the disk",

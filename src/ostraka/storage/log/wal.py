@@ -111,6 +111,7 @@ class Wal:
         """Only this class calls this. Use `open` or `renew` to get a log."""
         self.identity: Final = identity
         self.durable = 0  # Sequence number up to which all records are durable.
+        self.written = 0  # Bytes of the batches since the start.
         self.torn = 0  # Size of the torn batch that was cut off at the start: see `Contents.torn`.
         self._disk: Final = disk
         self._carry: Final = carry
@@ -300,6 +301,7 @@ class Wal:
             data, self._chain = encode_batch(self._seed, self._chain, self.durable + 1, self.durable, pending)
             self._marked = self.durable
             self._end += len(data)
+            self.written += len(data)
             self._file.append(data)
             self._note(self._segments[-1][1], pending)
         self._file.sync(partial(self._batch_written, position, pending, replaced), "wal.batch")

@@ -82,6 +82,9 @@ SPARE: Final = 64 << 20
 """Disk space in bytes that a compaction must leave free for the log and the next flush. On a volume below 2 GiB, a
 32nd part of it is enough."""
 
+MIN_SPARE: Final = 1 << 20
+"""For a smaller database, its own size is enough, but at least these bytes."""
+
 log = logging.getLogger("ostraka.server")
 
 
@@ -226,7 +229,8 @@ class Compactor:
     def _require_space(self, needed: int) -> None:
         """Raise Overloaded unless the disk has space for this number of bytes, and for other writes."""
         disk = shutil.disk_usage(self._path)
-        spare = _spare_bytes(disk.total)
+        # A small database has only a small reserve for a full disk.
+        spare = min(_spare_bytes(disk.total), max(self._file_bytes() + self.unflushed(), MIN_SPARE))
         if disk.free < needed + spare:
             raise Overloaded(
                 f"a compaction needs {needed} bytes of free space for its files, and {spare} bytes for other writes, "

@@ -81,3 +81,21 @@ def test_the_service_answers_on_each_store_that_needs_no_server(monkeypatch, tmp
     measured = re.findall(r"^\| `(\w+)`.*?(?: \| [\d,]+){3} \|$", capsys.readouterr().out, re.MULTILINE)
     assert measured == 2 * ["insert", "get", "find"]
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.real("the benchmark's processes")
+@pytest.mark.parametrize(
+    ("options", "last_line"),
+    [
+        ("rows --rows 10 --calls 2 --rounds 1 --shapes small --stores sqlite", "a saga with three steps"),
+        ("script --rows 10 --rounds 1", "a directory, 10 rows"),
+    ],
+)
+def test_the_benchmarks_of_a_directory_run_to_their_end(options, last_line, monkeypatch, tmp_path, capsys):
+    monkeypatch.setattr(sys, "argv", ["benchmarks", *options.split()])
+    monkeypatch.setattr(command, "check_conditions", lambda: None)
+    monkeypatch.setattr(command.module_of(options.split()[0]), "DATA", tmp_path)
+    assert command.main() is None
+    assert re.search(rf"^\| {last_line} \|.* [\d,.]+ \|$", capsys.readouterr().out, re.MULTILINE)
+    assert not list(tmp_path.iterdir())

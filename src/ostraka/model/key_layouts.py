@@ -1,4 +1,4 @@
-"""The keys in which clients store collections, queues and sagas. Tools that repair data recognize them, too.
+"""The keys in which clients store collections, locks, queues and sagas. Repair tools and the dashboard read them, too.
 
 Follows:  docs/use/collections.md, recipes.md and sagas.md.
 Evidence: tests/backup/test_after_salvage.py.
@@ -31,6 +31,20 @@ def indexed_collection_of(key: bytes) -> bytes | None:
     rest = key.removeprefix(name)
     is_of_index = rest.startswith(_INDEX_PREFIXES) and rest not in _INDEX_PREFIXES
     return name if name and b"@" not in name and (rest == SCHEMA or is_of_index) else None
+
+
+# ---- Locks: the name, a slash, one of these folders, and the owner's lease -------------------------------------------
+
+PLAIN_LOCK: Final = b""
+READERS: Final = b"read/"
+WRITERS: Final = b"write/"
+LOCK_BLOCKERS: Final = {PLAIN_LOCK: (PLAIN_LOCK,), READERS: (WRITERS,), WRITERS: (PLAIN_LOCK, READERS, WRITERS)}
+"""A key in one of these folders holds the lock if the listed folders have no older key."""
+
+SEMAPHORE_QUEUE: Final = b"queue/"  # All these keys wait.
+SEMAPHORE_SLOTS: Final = b"slots/"  # All these keys hold a slot. They end with its number.
+BARRIER_WAITERS: Final = b"waiters/"
+BARRIER_READY: Final = b"ready"  # One key. The waiters that are older have passed the double barrier.
 
 
 # ---- Queues: the name, a slash and a ready item; or `QUEUE_STATE`, the name, and then one of these -------------------

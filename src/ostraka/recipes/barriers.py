@@ -18,6 +18,7 @@ from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.locks import AsyncQueuedKey, is_contender, time_limit, timeout_error, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
+from ostraka.model.key_layouts import BARRIER_READY, BARRIER_WAITERS
 from ostraka.recipes.base import WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
 
@@ -108,14 +109,14 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
         self._timeout = timeout
         self._leave_timeout: Final = time_for_requests(timeout, async_client(client, self))
         self._clients: Final = clients
-        self._ready: Final = self.name + b"/ready"
+        self._ready: Final = self.name + b"/" + BARRIER_READY
         self._opened = 0  # The revision at which this round has begun. Its clients have older keys.
         self._read_at = 0  # The revision of the last read.
 
     @property
     def prefix(self) -> bytes:
         """The common prefix of the keys of all clients."""
-        return self.name + b"/waiters/"
+        return self.name + b"/" + BARRIER_WAITERS
 
     async def enter(self) -> None:
         """Wait until all clients have entered. Raises TimeoutError; Refused if there are too many clients."""

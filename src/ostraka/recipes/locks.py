@@ -11,7 +11,6 @@ Evidence: tests/client/recipes/test_recipes.py, tests/simulation/programs/test_r
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
 from typing import Final, Self
@@ -32,11 +31,10 @@ from ostraka.client.durations import Seconds
 from ostraka.client.locks import is_contender, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Interrupted, NotExecuted, NotOwner
+from ostraka.model.key_layouts import LOCK_BLOCKERS, READERS, SEMAPHORE_QUEUE, SEMAPHORE_SLOTS, WRITERS
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, await_user, log, through_outages
 from ostraka.recipes.clients import async_client
 from ostraka.transport import clocks
-
-_READER_OR_WRITER: Final = re.compile(rb"(read/|write/)?-?[0-9a-f]+")
 
 
 class AsyncLock(locks.AsyncLock):
@@ -76,30 +74,26 @@ class AsyncReadWriteLock:
 
     def read(self) -> AsyncLock:
         """A lock that excludes writers. Enter or acquire it."""
-        return _PartOfLock(self._client, self.name, b"/read", b"/write/", self._ttl, self._timeout)
+        return _PartOfLock(self._client, self.name, READERS, self._ttl, self._timeout)
 
     def write(self) -> AsyncLock:
         """A lock that excludes readers and other writers. Enter or acquire it."""
-        return _PartOfLock(self._client, self.name, b"/write", b"/", self._ttl, self._timeout)
+        return _PartOfLock(self._client, self.name, WRITERS, self._ttl, self._timeout)
 
 
 class _PartOfLock(AsyncLock):
     """The read lock or the write lock of an `AsyncReadWriteLock`."""
 
-    def __init__(
-        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: Seconds, timeout: Seconds | None
-    ) -> None:
-        """`blockers`: after the name, the prefix of the older keys for which this lock waits."""
-        super().__init__(client, name + part, ttl=ttl, timeout=timeout)
-        self._whole: Final = name + b"/"
-        self._blocking_prefix: Final = name + blockers
+    def __init__(self, client: AsyncClient, name: bytes, folder: bytes, ttl: Seconds, timeout: Seconds | None) -> None:
+        super().__init__(client, name + b"/" + folder.removesuffix(b"/"), ttl=ttl, timeout=timeout)
+        self._blocking_prefixes: Final = [name + b"/" + blocker for blocker in LOCK_BLOCKERS[folder]]
 
     def _blocks(self, pair: KeyValue) -> bool:
-        return is_contender(self._whole, pair, _READER_OR_WRITER)
+        return any(is_contender(prefix, pair) for prefix in self._blocking_prefixes)
 
     @property
     def _blockers(self) -> bytes:
-        return self._blocking_prefix
+        return min(self._blocking_prefixes, key=len)  # The others begin with it.
 
 
 class AsyncSemaphore(AsyncLock):
@@ -124,12 +118,13 @@ class AsyncSemaphore(AsyncLock):
         super().__init__(client, name, ttl=ttl, timeout=timeout)
         self.slot = -1
         """The number of the held slot, from 0."""
-        self._slots: Final = [self.name + b"/slots/%d" % number for number in range(slots)]
+        self._slot_prefix: Final = self.name + b"/" + SEMAPHORE_SLOTS
+        self._slots: Final = [self._slot_prefix + b"%d" % number for number in range(slots)]
 
     @property
     def prefix(self) -> bytes:
         """The common prefix of all keys in the queue for a slot."""
-        return self.name + b"/queue/"
+        return self.name + b"/" + SEMAPHORE_QUEUE
 
     async def _await_turn(self) -> int:
         """Wait to be the first in the queue, and then for a free slot."""
@@ -140,11 +135,11 @@ class AsyncSemaphore(AsyncLock):
                 return self.token
         while True:
             await super()._await_turn()
-            listing = await self._read(Get(prefix=self.name + b"/slots/"))
+            listing = await self._read(Get(prefix=self._slot_prefix))
             taken = {pair.key for pair in listing.kvs}
             free = next((slot for slot in self._slots if slot not in taken), None)
             if free is None:
-                slot_released = wait_for_event(self._calls, listing.revision, prefix=self.name + b"/slots/")
+                slot_released = wait_for_event(self._calls, listing.revision, prefix=self._slot_prefix)
                 await wait_for_any(slot_released, self.lost.wait())
             elif await self._take(free):
                 if self.lost.is_set():

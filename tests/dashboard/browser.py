@@ -75,14 +75,25 @@ class Browser:
         """Open a page, and return its text once it contains these texts."""
         self.call("Page.navigate", url="about:blank")  # A URL with another fragment alone would not load the page.
         self.call("Page.navigate", url=url)
+        return self.wait_for(*texts)
+
+    def wait_for(self, *texts: str, without: str | None = None) -> str:
+        """Return the text of the page once it contains these texts, but not the text `without`."""
         give_up = time.monotonic() + MAX_WAIT
         text = ""
         while time.monotonic() < give_up:
             text = self.evaluate("document.body?.innerText") or ""
-            if all(each in text for each in texts):
+            if all(each in text for each in texts) and (without is None or without not in text):
                 return text
             time.sleep(0.05)
-        raise AssertionError(f"the page lacks {[each for each in texts if each not in text]}:\n{text}")
+        missing = [each for each in texts if each not in text]
+        raise AssertionError(f"the page lacks {missing}, or still has {without!r}:\n{text}")
+
+    def click(self, text: str, times: int = 1) -> None:
+        """Click the first button, link or summary with this text."""
+        found = f"[...document.querySelectorAll('button, a, summary')].find(each => each.textContent === {text!r})"
+        script = f"{{ const found = {found}; for (let n = 0; n < {times}; n++) found.click(); true }}"
+        assert self.evaluate(script), f"the page has no {text!r}"
 
     def type(self, *texts: str) -> None:
         """Type into the focused element. "\\r" presses Return, and "\\t" Tab."""

@@ -9,8 +9,11 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+from ostraka.cli.connection import open_client
+from ostraka.cli.request import command_parser
 from ostraka.harness.cluster import SERVE
-from tests.process.security.secured import Nodes, address, init, run
+from ostraka.recipes import Registry
+from tests.process.security.secured import ADMIN, Nodes, address, init, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.real("TLS between real processes")]
 
@@ -54,3 +57,72 @@ def test_only_the_secret_url_has_the_rights_and_an_ended_token_is_replaced(url, 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
     assert run("user passwd root --interactive=false") == 0  # This ends root's tokens.
     assert read(base, "certificate") == (200, ["aGVsbG8="])
+
+
+def set_password(monkeypatch, command):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"secret\n")))
+    assert run(f"{command} --interactive=false") == 0
+
+
+@pytest.fixture(scope="module")
+def ada(url):
+    """A user who may use only the keys below `team/`."""
+    with pytest.MonkeyPatch.context() as patch:
+        set_password(patch, "user add ada")
+    assert run("role add team") == run("role grant-permission team readwrite team/ --prefix") == 0
+    assert run("user grant-role ada team") == run("put team/plan launch") == 0
+
+
+def user_of(browser):
+    return browser.evaluate("document.getElementById('user').textContent")
+
+
+def log_in_as_ada(browser, url):
+    """From the view of root, whose login needs no password."""
+    browser.open(url, ["n1 leads"])
+    browser.evaluate("localStorage.clear(); sessionStorage.clear()")
+    browser.open(url, ["n1 leads", "Log out"])
+    browser.click("Log out")
+    browser.click("Log in")
+    browser.type("ada", "\t", "secret", "\r")
+    browser.wait_for("ada", "Log out")
+
+
+def test_a_logout_holds_and_the_header_names_the_user(url, ada, browser):
+    log_in_as_ada(browser, url)
+    browser.open(f"{url}#/key/greeting", ["You have no permission for this."])
+    assert user_of(browser) == "ada"
+    browser.click("Log out")
+    browser.evaluate("sessionStorage.clear()")  # As in a new tab.
+    assert "hello" not in browser.open(f"{url}#/key/greeting", ["Log in to see this.", "with the certificate"])
+    assert user_of(browser) == ""
+    browser.click("Log in with the certificate")
+    browser.wait_for("hello", "root")
+    assert user_of(browser) == "root"
+    assert "hello" not in browser.evaluate("account.click(), document.body.innerText"), "a logout waits for nothing"
+    browser.evaluate("localStorage.clear()")
+
+
+def test_a_user_with_one_prefix_sees_their_own_locks_and_registries(url, ada, browser):
+    options = command_parser("test", "").parse_args([f"--config={ADMIN}", "--timeout=60"])
+    with (
+        open_client(options) as root,
+        root.lock("team/report", ttl=3600),
+        root.lock("payroll", ttl=3600),
+        Registry(root, "team/mail").register("10.0.0.7:25", ttl=3600),
+        Registry(root, "bank").register("10.0.0.8:25", ttl=3600),
+    ):
+        log_in_as_ada(browser, url)
+        assert "payroll" not in browser.open(f"{url}#/locks", ["team/report"])
+        assert "10.0.0.8" not in browser.open(f"{url}#/registries", ["team/mail", "10.0.0.7:25"])
+    browser.evaluate("localStorage.clear(); sessionStorage.clear()")
+
+
+def test_a_lost_login_clears_the_view_also_during_an_edit(url, ada, browser, monkeypatch):
+    log_in_as_ada(browser, url)
+    browser.open(f"{url}#/key/team%2Fplan", ["launch"])
+    browser.evaluate("document.querySelector('textarea').value = 'launch later'")
+    set_password(monkeypatch, "user passwd ada")  # This ends her tokens.
+    browser.wait_for("Log in to see this.", without="launch")
+    assert user_of(browser) == "" and browser.evaluate("document.querySelectorAll('textarea').length") == 0
+    browser.evaluate("localStorage.clear()")

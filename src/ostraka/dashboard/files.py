@@ -5,6 +5,7 @@ The page contains its style, its scripts and its first data, so that the first v
 
 from __future__ import annotations
 
+import json
 from base64 import b64encode
 from functools import cache
 from hashlib import sha256
@@ -12,6 +13,7 @@ from importlib.resources import files
 from string import Template
 from typing import Final
 
+from ostraka.model import key_layouts
 from ostraka.pages import base_style
 
 SCRIPTS: Final = (
@@ -23,6 +25,7 @@ SCRIPTS: Final = (
         "keyspaces.js",
         "buckets.js",
         "leases.js",
+        "locks.js",
         "callers.js",
         "recipes.js",
         "app.js",
@@ -65,7 +68,19 @@ def _style() -> str:
 
 
 def _script() -> str:
-    return "\n".join(map(_read, SCRIPTS))
+    return "\n".join([f"const LOCKS = {_lock_layout()};", *map(_read, SCRIPTS)])
+
+
+def _lock_layout() -> str:
+    """The recipes' rule for the holders of locks, as JSON for `locks.js`."""
+    layout = {
+        "blockers": {folder.decode(): blockers for folder, blockers in key_layouts.LOCK_BLOCKERS.items()},
+        "queue": key_layouts.SEMAPHORE_QUEUE,
+        "slots": key_layouts.SEMAPHORE_SLOTS,
+        "waiters": key_layouts.BARRIER_WAITERS,
+        "ready": key_layouts.BARRIER_READY,
+    }
+    return json.dumps(layout, default=bytes.decode)
 
 
 def _read(name: str) -> str:

@@ -1,20 +1,43 @@
-// The dashboard: a view for each URL. A view is drawn again when its data has changed.
+// The dashboard: a view for each URL.
+//
+// A view is current, or shows its age. It is drawn again at once when the connection or the member's leader changes.
+// After a change of data it is drawn again too, but an expensive view pauses first. After a failure, the next event retries.
 
 const VIEWS = { "": cluster, events: eventsView, callers: callersView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
 const TABS = { key: "keys", difference: "keys", bucket: "buckets" }; // The tabs of the views that have none of their own.
 const MONITORED = ["", "events", "callers", "keyspaces"]; // Views with data from `monitored`.
 const OF_KEYS = ["keys", "key", "difference", "locks", "queues", "registries"]; // Views that change only if keys change.
+const LEADERLESS = ["", "events", "callers", "buckets", "bucket"]; // Views that are current without a leader.
 const view = document.getElementById("view");
 const dialog = document.getElementById("login");
+const ageNote = document.getElementById("age");
 const account = document.getElementById("account");
 
 let first = document.getElementById("overview").textContent; // The first event usually repeats it.
 let overview = JSON.parse(first); // The state of the cluster; null: unknown.
 const newest = () => Math.max(0, ...(overview?.members ?? []).map((each) => each.health?.revision ?? 0)); // The revision of the keys.
-let drawnRevision = newest();
-let drawing = 0;
+const ownNode = () => overview?.members.find((each) => each.id === overview.member);
+const hasLeader = () => ownNode()?.health?.has_leader === true;
 let isLost = false; // True while the member of this page does not answer.
-let idleAt = 0; // The time from which changed data is drawn again: this takes at most a hundredth of the time.
+let losses = 0; // The number of lost connections.
+const connectionState = () => [losses, overview?.member, overview?.leader, hasLeader(), overview?.has_users].join();
+const dataState = () => [ownNode()?.health?.applied, ownNode()?.health?.revision, newest()].join(); // Permissions have no revision.
+
+let drawing = 0; // The number of the last drawing.
+let drawnConnection, drawnData; // Those states at its beginning.
+let drawnToken = currentLogin().token;
+let drawnHash = location.hash; // The URL of the view on the screen.
+let isLoading = false; // True from the choice of a view until it appears.
+let idleAt = 0; // The time from which changed data is drawn again. Infinity: a drawing is under way.
+const durations = new Map(); // For each kind of work, the milliseconds that it took last time.
+
+// Times of day, since other clocks stop while the computer sleeps.
+let currentAt = Date.now(); // The last time at which the view had the member's data.
+let heardAt = Date.now(); // The last event.
+let leaderAt = 0; // The last event in which the member had a leader.
+
+const PAUSE_FACTOR = 10; // Repeated work pauses this many times as long as it takes.
+const MAX_AGE = 5000; // Milliseconds, after which a view shows its age.
 const POSTPONEMENT = 200; // Milliseconds.
 const RETRY_DELAY = 2000; // Milliseconds.
 const MAX_IDLE = 30_000; // Milliseconds.
@@ -27,28 +50,58 @@ function route() {
   return { name: Object.hasOwn(VIEWS, name) ? name : "", space, place: rest.join("/") };
 }
 
+// The milliseconds to pause after work that began at this time. One slow answer, as in an election, causes no pause.
+function pauseAfter(kind, began) {
+  const before = durations.get(kind) ?? 0;
+  durations.set(kind, performance.now() - began);
+  return Math.min(MAX_IDLE, PAUSE_FACTOR * Math.min(before, durations.get(kind)));
+}
+
+// Draw the view again after the next event, even if no data changes.
+function markOutdated() {
+  drawnData = null;
+}
+
 // Draw the view of the present URL. `again`: only the data has changed.
 async function draw(again = false) {
+  again &&= !isLoading;
+  isLoading = !again;
   const number = ++drawing;
   const began = performance.now();
+  const readAt = Date.now();
   idleAt = Infinity;
+  drawnConnection = connectionState();
+  drawnData = dataState();
+  showAge();
   const { name, space, place } = route();
   for (const link of document.querySelectorAll("nav a")) {
     const own = link.hash.replace(/^#\//, "").split("/")[0];
     if (own === (TABS[name] ?? name)) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  let content;
+  let content, failure;
   try {
     content = (await VIEWS[name](decodeURIComponent(place), overview, again, decodeURIComponent(space))).filter(Boolean);
   } catch (error) {
-    askIfNeeded(error);
+    failure = error;
     content = [element("p", { class: "bad" }, error.message)];
   }
-  if (number === drawing) idleAt = performance.now() + Math.min(MAX_IDLE, 100 * (performance.now() - began));
-  const isEdited = [...view.querySelectorAll("input, textarea")].some((each) => each.value !== each.defaultValue)
-    || document.activeElement.matches("select");
-  if (number !== drawing || (again && isEdited)) return;
+  if (number !== drawing) return;
+  idleAt = failure ? 0 : performance.now() + pauseAfter(name, began);
+  if (failure?.needsLogin && !again && !dialog.open) askForLogin(failure.message);
+  if (failure && !failure.isForbidden && !failure.needsLogin) markOutdated(); // The member would report repeated denials.
+  if (again && isInUse()) return markOutdated();
+  replaceView(content, again);
+  currentAt = readAt;
+  isLoading = false;
+  showAge();
+}
+
+// True if a new view would take away the user's input, or the answer to it.
+const isInUse = () => [...view.querySelectorAll("input, textarea")].some((each) => each.value !== each.defaultValue)
+  || document.activeElement.matches("select") || view.querySelector("fieldset:disabled, details [role=alert]:not(:empty)") !== null;
+
+function replaceView(content, again) {
   const controls = () => [...view.querySelectorAll("a, button, input, select, textarea, summary")];
   const open = again ? [...view.querySelectorAll("details")].map((each) => each.open) : [];
   const focused = again ? controls().indexOf(document.activeElement) : -1;
@@ -58,6 +111,22 @@ async function draw(again = false) {
   open.forEach((isOpen, place) => view.querySelectorAll("details")[place]?.toggleAttribute("open", isOpen));
   if (focused >= 0) controls()[focused]?.focus({ preventScroll: true });
   else if (!again && location.hash) view.focus({ preventScroll: true });
+  if (drawnHash !== location.hash) scrollTo(0, 0);
+  drawnHash = location.hash;
+}
+
+// Say that the view is loading, or how old it is. A current view has no such note.
+function showAge() {
+  const { name } = route();
+  const mayLag = ownNode()?.is_member && !hasLeader() && !LEADERLESS.includes(name);
+  const time = Math.min(currentAt, mayLag ? leaderAt : heardAt, MONITORED.includes(name) ? oldestRequest() : Infinity);
+  const age = Date.now() - time;
+  const text = time ? `This view is ${duration(Math.max(1, Math.round(age / 1000)))} old.` : "This view may be old.";
+  const [note, refresh] = ageNote.children;
+  note.textContent = isLoading ? "Loading…" : mayLag ? `${text} The member has no leader.` : text;
+  refresh.hidden = isLoading;
+  ageNote.hidden = !isLoading && !isLost && !mayLag && age <= MAX_AGE;
+  view.setAttribute("aria-busy", isLoading);
 }
 
 let postponed; // The timer that waits for the end of a drawing.
@@ -68,46 +137,57 @@ function showMonitored() {
   else draw(true);
 }
 
-function askIfNeeded(error) {
-  if (error instanceof Refused && error.needsLogin && !dialog.open) askForLogin(error.message);
-}
-
 function askForLogin(reason) {
   document.getElementById("refusal").textContent = reason;
+  document.getElementById("certificate").hidden = !hasCertificate;
+  dialog.returnValue = "";
   dialog.showModal();
 }
 
 dialog.addEventListener("close", async () => {
-  if (dialog.returnValue !== "login") return;
   const { user, password } = dialog.querySelector("form").elements;
   const secret = password.value;
   password.value = "";
   try {
-    await login(user.value, secret);
-    await show(overview);
-    draw();
+    if (dialog.returnValue === "login") await login(user.value, secret);
+    if (dialog.returnValue === "certificate") loginWithCertificate();
+    if (overview) await show(overview);
   } catch (error) {
     askForLogin(error.message);
   }
 });
 
 // The button in the header logs in or out. It is hidden if the cluster has no users.
-account.addEventListener("click", async () => {
+account.addEventListener("click", () => {
   if (!isLoggedIn()) return askForLogin("");
   logout();
-  await show(overview);
-  draw();
+  show(overview);
 });
+
+// Name the user in the header. Nothing remains of what another user has read, not even while the next view loads.
+function showLogin(hasUsers) {
+  const { user = "", token } = currentLogin();
+  document.getElementById("user").textContent = hasUsers ? user : "";
+  account.textContent = token ? "Log out" : "Log in";
+  account.hidden = !hasUsers;
+  if (token === drawnToken) return;
+  drawnToken = token;
+  permissions.clear();
+  monitoring.clear();
+  view.replaceChildren();
+  draw();
+}
 
 // Show the state of the cluster around the view.
 async function show(state) {
+  showLogin(state.has_users);
   if (state.has_users) { // Otherwise there is no login, and looking for one would delay the first view.
     state.brief ??= state.findings;
     state.findings = await findings().catch(() => null) ?? state.brief;
-    account.textContent = isLoggedIn() ? "Log out" : "Log in";
+    showLogin(true); // The answer may have ended the login.
   }
-  account.hidden = !state.has_users;
   overview = state;
+  if (hasLeader()) leaderAt = heardAt;
   showProblems(overview, isLost);
 }
 
@@ -126,6 +206,7 @@ function listen() {
 
 function lose() {
   isLost = true;
+  losses++;
   if (overview) showProblems(overview, isLost);
   clearTimeout(silence);
   silence = setTimeout(listen, RETRY_DELAY); // After an error page of a proxy, the browser would not try again.
@@ -137,15 +218,18 @@ async function update({ data }) {
   const isShown = data === first;
   first = "";
   isLost = false;
+  heardAt = Date.now();
   if (isShown) return;
   await show(JSON.parse(data));
   const { name, space } = route();
-  const isUnchanged = OF_KEYS.includes(name) && !space && newest() === drawnRevision;
-  if (name !== "" && (isUnchanged || performance.now() < idleAt)) return;
-  drawnRevision = newest();
-  draw(true);
+  const isUnchanged = OF_KEYS.includes(name) && !space && dataState() === drawnData;
+  if (name === "" || connectionState() !== drawnConnection) draw(true);
+  else if (isUnchanged && idleAt !== Infinity) currentAt = heardAt;
+  else if (performance.now() >= idleAt) draw(true);
 }
 
+ageNote.querySelector("button").addEventListener("click", () => draw());
+setInterval(showAge, 1000);
 document.addEventListener("visibilitychange", listen);
 addEventListener("pageshow", listen);
 addEventListener("pagehide", () => events?.close());

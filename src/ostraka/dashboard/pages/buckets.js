@@ -5,7 +5,7 @@ const BUCKET_PAGE = 100; // Keys.
 
 // A value of any type as text.
 function bucketValue({ type = "", counter, flag, elements, siblings, fields } = {}) {
-  const texts = (items = []) => items.map((each) => shown(fromBase64(each)));
+  const texts = (items = []) => items.map((each) => readable(fromBase64(each)));
   if (type.endsWith("counter")) return counter ?? "0";
   if (type.endsWith("flag")) return String(flag ?? false);
   if (type.endsWith("set")) return `{${texts(elements).join(", ")}}`;

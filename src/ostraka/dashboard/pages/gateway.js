@@ -1,9 +1,17 @@
 // The JSON gateway of the member: calls with the user's token, and bytes as text.
 
-const TOKEN = "ostraka-token";
+const LOGIN = "ostraka-login"; // In the storage of this tab: the login with a password.
+const LOGGED_OUT = "ostraka-logged-out"; // In the storage of all tabs: the path of the page at the last logout.
 
 // `ostraka dashboard` opens the page with this query, and replaces this word by a token for its certificate.
-if (location.search === "?certificate") sessionStorage.setItem(TOKEN, "certificate");
+const hasCertificate = location.search === "?certificate";
+const certificateLogin = { user: "administrator", token: "certificate" }; // `findings` learns the name.
+
+// The user and the token; both are undefined without a login.
+function currentLogin() {
+  const usesCertificate = hasCertificate && localStorage.getItem(LOGGED_OUT) !== location.pathname;
+  return JSON.parse(sessionStorage.getItem(LOGIN)) ?? (usesCertificate ? certificateLogin : {});
+}
 
 const REFUSALS = [ // The server's texts, and what the page says instead.
   [/user name is empty/, "Log in to see this."],
@@ -13,8 +21,9 @@ const REFUSALS = [ // The server's texts, and what the page says instead.
 ];
 
 class Refused extends Error {
-  constructor(code, text) {
+  constructor(status, code, text) {
     super(REFUSALS.find(([pattern]) => pattern.test(text))?.[1] ?? text);
+    this.isNotExecuted = status < 500 && status !== 408 && status !== 499; // The others include timeouts.
     this.isForbidden = /permission denied/.test(text);
     this.needsLogin = code === 16 || /user name is empty|invalid auth token/.test(text);
   }
@@ -29,7 +38,7 @@ const ifForbidden = (result) => (error) => (error.isForbidden ? result : Promise
 
 // Send a request with the user's token. Throws Refused with the server's reason.
 async function post(url, body, keyspace = "", headers = {}) {
-  const token = sessionStorage.getItem(TOKEN);
+  const { token } = currentLogin();
   const answer = await fetch(url, {
     method: "POST",
     headers: {
@@ -40,32 +49,38 @@ async function post(url, body, keyspace = "", headers = {}) {
       ...(keyspace && { "grpc-metadata-ostraka-keyspace": keyspace }),
     },
     body: JSON.stringify(body),
-  });
+  }).catch(() => Promise.reject(new Error("The member doesn't answer.")));
   const found = await answer.json().catch(() => ({ message: `the member answered ${answer.status}` }));
-  if (!answer.ok) throw new Refused(found.code, found.message ?? String(answer.status));
+  if (!answer.ok) throw new Refused(answer.status, found.code, found.message ?? String(answer.status));
   return found;
 }
 
 // The findings, with the details that this user may see; null without a login.
 async function findings() {
-  const token = sessionStorage.getItem(TOKEN);
+  const { token } = currentLogin();
   const answer = token && await fetch("findings", { headers: { authorization: token } });
+  if (token !== currentLogin().token) return null; // The answer is for the user before.
+  if (answer?.headers.get("ostraka-user")) certificateLogin.user = decodeURIComponent(answer.headers.get("ostraka-user"));
   if (answer?.status === 401) logout(); // The token has expired.
   return answer?.ok ? answer.json() : null;
 }
 
-const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;
+const isLoggedIn = () => currentLogin().token !== undefined;
 
 function logout() {
-  sessionStorage.removeItem(TOKEN);
-  permissions.clear();
-  monitoring.clear();
+  sessionStorage.removeItem(LOGIN);
+  if (hasCertificate) localStorage.setItem(LOGGED_OUT, location.pathname);
 }
 
-async function login(name, password) {
+async function login(user, password) {
   logout();
-  const { token } = await call("auth/authenticate", { name, password });
-  sessionStorage.setItem(TOKEN, token);
+  const { token } = await call("auth/authenticate", { name: user, password });
+  sessionStorage.setItem(LOGIN, JSON.stringify({ user, token }));
+}
+
+function loginWithCertificate() {
+  logout();
+  localStorage.removeItem(LOGGED_OUT);
 }
 
 const permissions = new Map(); // By keyspace and key, for the present user.
@@ -89,19 +104,28 @@ async function mayChange(key, keyspace) {
 
 const toBase64 = btoa;
 const fromBase64 = (text) => atob(text ?? "");
-const encode = (text) => String.fromCharCode(...new TextEncoder().encode(text));
+const encode = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 
 // Bytes as text; null if they are not UTF-8 text.
 function decode(bytes) {
   try {
-    const text = new TextDecoder("utf-8", { fatal: true }).decode(Uint8Array.from(bytes, (each) => each.charCodeAt(0)));
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes, (each) => each.charCodeAt(0)));
     return /[\x00-\x08\x0e-\x1f]/.test(text) ? null : text;
   } catch {
     return null;
   }
 }
 
+const hexOf = (character, digits = 2) => character.codePointAt(0).toString(16).padStart(digits, "0");
+
 // Bytes as readable text, with escapes if they are not UTF-8.
-function shown(bytes) {
-  return decode(bytes) ?? bytes.replace(/[^\x20-\x7e]/g, (each) => `\\x${each.charCodeAt(0).toString(16).padStart(2, "0")}`);
+const readable = (bytes) => decode(bytes) ?? bytes.replace(/[^\x20-\x7e]/g, (each) => `\\x${hexOf(each)}`);
+
+// Text with escapes for its invisible characters, and with a mark for each of these spaces.
+function visible(text, spaces) {
+  const escape = (each) => ({ "\t": "\\t", "\n": "\\n", "\r": "\\r" })[each] ?? `\\u${hexOf(each, 4)}`;
+  return text.replace(/(?! )[\p{Cc}\p{Cf}\p{Z}]/gu, escape).replace(spaces, (run) => "␣".repeat(run.length));
 }
+
+// A key as text. A browser would not show its outer spaces, nor repeated ones.
+const shown = (bytes) => visible(readable(bytes), /^ +| {2,}| $/g);

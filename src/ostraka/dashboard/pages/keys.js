@@ -6,8 +6,7 @@ const MAX_HISTORY = 50; // Revisions of a key that are listed.
 
 // Read keys. Without a leader, the member answers with its own data, which may be old.
 function range(key, options, space = "") {
-  const serializable = !overview?.members.some((each) => each.id === overview.member && each.health?.has_leader);
-  return call("kv/range", { key: toBase64(key), serializable, ...options }, space);
+  return call("kv/range", { key: toBase64(key), serializable: !hasLeader(), ...options }, space);
 }
 
 function path(name, space) {
@@ -17,11 +16,15 @@ function path(name, space) {
 }
 
 let number; // The element with the number of keys. It stays when the same folder is drawn again.
-let countAt = 0; // The keys are not counted again before this time, so that counting takes at most 1 % of the time.
+let countedAt = ""; // The time of that number, for the page.
+let countAt = 0; // The keys are not counted again before this time.
 
 // The entries below a prefix that the user may read. The URL has the prefix, and the first entry if it is not the first page.
 async function keys(place, _, again, space) {
-  if (!again) number = element("p", { class: "faint" }, "…");
+  if (!again) {
+    number = element("p", { class: "faint" }, "…");
+    countedAt = "";
+  }
   const [prefix, start = ""] = place.split(PAGE_MARK);
   const { entries, next, ranges } = await post("level", { prefix: toBase64(prefix), start: toBase64(start) }, space);
   const rows = entries.map(fromBase64).map((name) => {
@@ -30,11 +33,16 @@ async function keys(place, _, again, space) {
     row.append(element("span", {}, shown(name.slice(prefix.length))), element("span", { class: "faint" }, isFolder && "folder"));
     return row;
   });
-  if (!again || performance.now() >= countAt) showCount(number, ranges, space); // The entries don't wait until a million keys are counted.
+  if (!again || performance.now() >= countAt) {
+    showCount(number, ranges, space); // The entries don't wait until a million keys are counted.
+  } else {
+    if (!number.children.length) number.append(element("span", {}, countedAt));
+    markOutdated();
+  }
   return [
     path(prefix, space),
     number,
-    nameField("Open or create a key", (text) => [within("key", space), encode(text)], shown(prefix)),
+    nameField("Open or create a key", (text) => [within("key", space), encode(text)], /[\r\n]/.test(prefix) ? "" : decode(prefix) ?? ""),
     element("div", { class: "scroll tree" }, rows, next && link("More", within("keys", space), prefix + PAGE_MARK + fromBase64(next))),
   ];
 }
@@ -42,8 +50,16 @@ async function keys(place, _, again, space) {
 async function showCount(place, ranges, space) {
   const began = performance.now();
   countAt = Infinity;
-  place.textContent = await count(ranges, space).catch((error) => error.message);
-  countAt = performance.now() + 100 * (performance.now() - began);
+  try {
+    place.textContent = await count(ranges, space);
+    countedAt = ` at ${clock(Date.now() / 1000)}`;
+    countAt = performance.now() + pauseAfter("count", began);
+  } catch (error) {
+    place.textContent = error.message;
+    countedAt = "";
+    countAt = 0;
+    markOutdated();
+  }
 }
 
 // The number of keys in these ranges, as a text.
@@ -72,7 +88,7 @@ async function versions(name, space) {
     if (pair.version === "1") return { found };
     options = { revision: String(BigInt(pair.mod_revision) - 1n) };
   }
-  return { found };
+  return { found, hasMore: true };
 }
 
 // The value before a version, and the value after it.
@@ -102,35 +118,51 @@ async function compared(place, _, __, space) {
   ];
 }
 
+// The form that changes or deletes a key, but only while it has the version `pair`. Without `pair`, it creates the key.
+function editing(name, pair, space) {
+  const value = fromBase64(pair?.value);
+  const revision = pair?.mod_revision ?? "0";
+  const editor = element("textarea", { "aria-label": "New value" }, decode(value));
+  const isEditable = encode(editor.value) === value; // An editor changes the ends of lines, and has no binary data.
+  const failure = element("p", { class: "bad", role: "alert" });
+  const key = toBase64(name);
+  async function commit(operation) {
+    buttons.disabled = true;
+    try {
+      const compare = [{ key, target: "MOD", result: "EQUAL", mod_revision: revision }];
+      const { succeeded } = await call("kv/txn", { compare, success: [operation] }, space);
+      if (succeeded) return draw();
+      failure.textContent = "Nothing was done, because the key has changed meanwhile. Copy your text, and refresh the view.";
+    } catch (error) {
+      failure.textContent = `${error.isNotExecuted ? "Nothing was done" : "The change may have been made"}. ${sentence(error.message)}`;
+    }
+    buttons.disabled = false;
+  }
+  const keepsLease = pair && { ignore_lease: true }; // Otherwise the key would remain when its owner is gone.
+  const save = () => commit({ request_put: { key, value: toBase64(encode(editor.value)), ...keepsLease } });
+  const remove = () => confirm(`Delete ${shown(name)}?`) && commit({ request_delete_range: { key } });
+  const buttons = element("fieldset", {},
+    isEditable && element("button", { onclick: save }, "Save"), " ", pair && element("button", { onclick: remove }, "Delete"));
+  // Without the attribute, `draw` would keep an equal form that compares an older revision.
+  return element("details", { open: !pair, "data-revision": revision }, element("summary", {}, pair ? "Change" : "Create"),
+    isEditable ? editor : element("p", { class: "faint" }, withCode("An editor would alter this value's binary data or line ends: use `ostraka put`.")),
+    buttons, failure);
+}
+
 async function key(name, _, __, space) {
-  const { found, compacted } = await versions(name, space);
+  const { found, compacted, hasMore } = await versions(name, space);
   const [newest] = found;
   const [kind, text] = newest ? described(fromBase64(newest.value)) : ["", ""];
-  const editor = element("textarea", { "aria-label": "New value" });
-  editor.defaultValue = newest ? decode(fromBase64(newest.value)) ?? "" : "";
-  const failure = element("p", { class: "bad", role: "alert" });
   const isAllowed = await mayChange(name, space);
-  const attempt = (change) => async () => {
-    try {
-      await change();
-      dispatchEvent(new HashChangeEvent("hashchange"));
-    } catch (error) {
-      failure.textContent = error.message;
-    }
-  };
-  const keepsLease = newest && { ignore_lease: true }; // Otherwise the key would remain when its owner is gone.
-  const put = attempt(() => call("kv/put", { key: toBase64(name), value: toBase64(encode(editor.value)), ...keepsLease }, space));
-  const remove = attempt(async () => confirm(`Delete ${shown(name)}?`) && call("kv/deleterange", { key: toBase64(name) }, space));
+  const itemError = newest && await errorOfItem(name, space);
   return [
     path(name, space),
     newest
       ? element("section", {}, element("p", { class: "faint" }, `${kind}, revision ${newest.mod_revision}`,
           newest.lease && newest.lease !== "0" ? [", with the lease ", link(BigInt(newest.lease).toString(16), "leases")] : ""), element("pre", {}, text))
       : element("p", { class: "faint" }, "This key does not exist."),
-    isAllowed
-      ? element("details", { open: !newest }, element("summary", {}, newest ? "Change" : "Create"), editor,
-          element("p", {}, element("button", { onclick: put }, "Save"), " ", newest && element("button", { onclick: remove }, "Delete")), failure)
-      : element("p", { class: "faint" }, "You have no permission to change this key."),
+    itemError && element("section", {}, element("p", { class: "faint" }, "The last error of this item"), element("pre", { class: "bad" }, itemError)),
+    isAllowed ? editing(name, newest, space) : element("p", { class: "faint" }, "You have no permission to change this key."),
     newest ? element("h2", {}, "History") : null,
     found.length > 1 ? comparison(name, space, found.map((each) => each.mod_revision), found[1].mod_revision, newest.mod_revision) : null,
     newest ? table([
@@ -140,5 +172,6 @@ async function key(name, _, __, space) {
         ? element("pre", {}, described(fromBase64(each.value))[1]) : difference(...neighbours(found, found.indexOf(each))))],
     ], found, "") : null,
     compacted ? element("p", { class: "faint" }, "Older versions are compacted.") : null,
+    hasMore && element("p", { class: "faint" }, withCode(`These are the newest ${MAX_HISTORY} versions. \`ostraka get --rev\` reads older ones.`)),
   ];
 }

@@ -11,7 +11,7 @@ const operations = (load) => (load ? load.reads + load.writes : 0);
 const loadsOf = (keyspace) => (monitored("monitoring/loads").data ?? []).filter((each) => each.keyspace === keyspace);
 const totalLoad = (keyspace) => loadsOf(keyspace).reduce((sum, each) => sum + operations(each), 0);
 
-const sizes = new Map(); // For each range: { keys, size, dueAt }.
+const sizes = new Map(); // For each range: { keys, size, time, dueAt }.
 let isMeasuring = false;
 const sizeId = ({ id }, { key, range_end }) => `${id} ${key} ${range_end}`;
 
@@ -26,7 +26,8 @@ async function measure(ranges) {
     const reply = await range(fromBase64(each.key) || "\0", { range_end: each.range_end ?? toBase64("\0"), limit: SIZE_SAMPLE }, keyspace.name).catch(() => null);
     const keys = reply && Number(reply.count ?? 0);
     const mean = (reply?.kvs ?? []).reduce((sum, pair, _, all) => sum + (fromBase64(pair.key) + fromBase64(pair.value)).length / all.length, 0);
-    sizes.set(sizeId(keyspace, each), { keys, size: keys * mean, dueAt: began + Math.max(MIN_SIZE_AGE, 100 * ranges.length * (performance.now() - began)) });
+    const pause = reply ? 100 * ranges.length * (performance.now() - began) : 0;
+    sizes.set(sizeId(keyspace, each), { keys, size: keys * mean, time: Date.now() / 1000, dueAt: began + Math.max(MIN_SIZE_AGE, pause) });
   }
   isMeasuring = false;
   if (due.length) showMonitored();
@@ -49,7 +50,7 @@ function rangeTable(keyspace, ranges) {
       shape("svg", {}, shape("rect", { width: `${share(load)}%`, height: "100%" })), element("span", {}, `${share(load)} %`, load?.is_hot && " hot"))],
     ["Reads", ({ load }) => rate(load?.reads ?? 0), true],
     ["Writes", ({ load }) => rate(load?.writes ?? 0), true],
-    ["Keys", (each) => size(each)?.keys, true],
+    ["Keys", (each) => size(each)?.keys != null && [size(each).keys, element("div", { class: "faint" }, `at ${clock(size(each).time)}`)], true],
     ["Size", (each) => size(each)?.keys != null && `≈ ${bytes(size(each).size)}`, true],
     ["Group", (each) => (each.moving_to ? `${each.group} → ${each.moving_to}` : each.group), true],
   ], ranges, "", "cards ranges");

@@ -1,6 +1,7 @@
-// Leases and locks.
+// Leases, and the search for keys that have one.
 
 const MAX_LEASES = 500; // Leases whose keys are listed.
+const MAX_SCANNED = 10_000; // Keys that are searched for leases, if the user may not list those.
 
 // All leases with their keys.
 async function allLeases() {
@@ -10,7 +11,8 @@ async function allLeases() {
 }
 
 const identifier = (lease) => BigInt.asUintN(64, BigInt(lease.ID)).toString(16);
-const isOwnKey = (name, lease) => name.endsWith(`/${identifier(lease)}`);
+const isOwnKey = (name, lease) => [identifier(lease), BigInt(lease.ID).toString(16)].some((id) => name.endsWith(`/${id}`));
+const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
 const note = (count) => count > MAX_LEASES && element("p", { class: "faint" }, `The first ${MAX_LEASES} of ${count} leases.`);
 
 async function leases() {
@@ -26,36 +28,35 @@ async function leases() {
   ];
 }
 
-// The folders of the leased keys that `isWanted` accepts, each with its keys, the oldest first.
-async function leasedFolders(isWanted) {
-  const { count, leases: found } = await allLeases();
-  const names = found.flatMap((lease) => (lease.keys ?? []).map(fromBase64)
-    .filter((name) => name.includes("/") && !QUEUE_FOLDER.test(name) && isWanted(name, lease)));
-  const folderOf = (name) => name.slice(0, name.lastIndexOf("/"));
-  const folders = [];
-  for (const name of [...new Set(names.map(folderOf))].sort().slice(0, MAX_LEASES)) {
-    const { kvs = [] } = await range(`${name}/`, { range_end: toBase64(`${name}0`), sort_target: "CREATE", sort_order: "ASCEND", limit: MAX_LEASES });
-    folders.push([name, kvs.filter((pair) => folderOf(fromBase64(pair.key)) === name)]);
+// The leases of the keys that the user may read. `gap`: a note if some are missing.
+async function readableLeases() {
+  const { ranges } = await post("level", { start: toBase64("\xff") }); // The entries are not needed.
+  if (ranges[0]?.every((bound) => fromBase64(bound) === "\0")) {
+    const { count, leases } = await allLeases();
+    return { leases, gap: note(count) };
   }
-  return { count, folders };
+  let pairs = []; // Only a user who may read all keys of all leases may list them.
+  for (const [key, range_end] of ranges)
+    if (pairs.length <= MAX_SCANNED)
+      pairs = pairs.concat((await range(fromBase64(key), { range_end, keys_only: true, limit: MAX_SCANNED + 1 - pairs.length })).kvs ?? []);
+  return {
+    leases: pairs.filter(hasLease).map((pair) => ({ ID: pair.lease, keys: [pair.key] })),
+    gap: pairs.length > MAX_SCANNED && element("p", { class: "faint" }, `Only your first ${MAX_SCANNED} keys were searched.`),
+  };
 }
 
-// A lock's key is its name, a slash and the lease of its owner. The lowest create revision holds the lock.
-async function locks() {
-  const { count, folders } = await leasedFolders(isOwnKey);
-  const isOwner = (pair) => pair.lease && isOwnKey(fromBase64(pair.key), { ID: pair.lease }) && !isInstance(pair);
-  const owner = (pair) => {
-    const lease = element("span", { class: "faint" }, "lease ", link(shown(fromBase64(pair.key).split("/").at(-1)), "key", fromBase64(pair.key)));
-    return element("div", {}, pair.value && element("div", {}, shown(fromBase64(pair.value))), lease);
-  };
-  return [
-    element("h2", {}, "Locks and elections"),
-    table([
-      ["Name", ([name]) => shown(name)],
-      ["Holder", ([, [first]]) => first && owner(first)],
-      ["Fencing token", ([, [first]]) => first?.create_revision, true],
-      ["Waiting", ([, [, ...rest]]) => rest.map(owner)],
-    ], folders.filter(([, owners]) => owners.some(isOwner)), "There are no locks.", "cards pairs"),
-    note(count),
-  ];
+const hasLease = (pair) => (pair.lease ?? "0") !== "0";
+
+// The folders that `foldersFor` names for any leased key, each with its keys, the oldest first.
+async function leasedFolders(foldersFor) {
+  const { leases: found, gap } = await readableLeases();
+  const names = found.flatMap((lease) => (lease.keys ?? []).map(fromBase64)
+    .filter((name) => name.includes("/") && !QUEUE_FOLDER.test(name)).flatMap((name) => foldersFor(name, lease)));
+  const folders = new Map();
+  for (const name of [...new Set(names)].sort().slice(0, MAX_LEASES)) {
+    const options = { range_end: toBase64(folderEnd(name)), sort_target: "CREATE", sort_order: "ASCEND", limit: MAX_LEASES };
+    const { kvs = [] } = await range(name, options).catch(ifForbidden({}));
+    folders.set(name, kvs.filter((pair) => folderOf(fromBase64(pair.key)) === name));
+  }
+  return { folders, gap };
 }

@@ -2,7 +2,7 @@
 
 const REFRESH_INTERVAL = 5000; // Milliseconds: the time between two samples.
 const MAX_SHOWN_EVENTS = 300;
-const monitoring = new Map(); // For each method: { data, error, dueAt }.
+const monitoring = new Map(); // For each method: { data, error, dueAt, askedAt }.
 
 // The last answer of a method. If it is old, a new one is requested, and the page is drawn again when it has changed.
 function monitored(method) {
@@ -11,6 +11,7 @@ function monitored(method) {
   const known = monitoring.get(method);
   if (performance.now() >= known.dueAt) {
     known.dueAt = Infinity;
+    known.askedAt = Date.now();
     call(method).then((reply) => ({ json: reply.json ?? JSON.stringify(reply) })).catch((error) => ({ error: error.message })).then(({ json, error }) => {
       known.dueAt = performance.now() + REFRESH_INTERVAL;
       if (json === known.json && error === known.error) return;
@@ -20,6 +21,9 @@ function monitored(method) {
   }
   return known;
 }
+
+// The time of the oldest request that has no answer yet.
+const oldestRequest = () => Math.min(...[...monitoring.values()].map((each) => (each.dueAt === Infinity && each.askedAt) || Infinity));
 
 const missing = ({ error }) => element("p", { class: "faint" }, error ?? "Loading…");
 const clock = (time) => new Date(1000 * time).toTimeString().slice(0, 8);

@@ -58,6 +58,14 @@ async function queueState(name) {
   return { name, ready: ready - (claims || 0), delayed, taken: taken + claims, failed, oldest };
 }
 
+// The last error of the failed item with this key. Empty for other keys.
+async function errorOfItem(key, space) {
+  const [, queue, item] = key.match(/^(__[^]+)\/failed\/([^/]+)$/) ?? [];
+  if (!queue) return "";
+  const { kvs } = await range(`${queue}/errors/${item}`, {}, space).catch(ifForbidden({}));
+  return readable(fromBase64(kvs?.[0].value));
+}
+
 async function queues(chosen) {
   const { names, isComplete } = chosen ? { names: [chosen], isComplete: true } : await findQueues();
   const items = (field) => (each) => (each[field] > 0
@@ -107,8 +115,9 @@ async function sagas(start) {
 }
 
 async function registries() {
-  const { count, folders } = await leasedFolders((name, lease) => isOwnKey(name, lease) || /:\d+$/.test(name)); // In Go, keys often end with the address.
-  const instances = folders.flatMap(([service, pairs]) => pairs.filter(isInstance).map((pair) => ({ ...fieldsOf(pair), service, pair })));
+  const isWanted = (name, lease) => isOwnKey(name, lease) || /:\d+$/.test(name); // In Go, keys often end with the address.
+  const { folders, gap } = await leasedFolders((name, lease) => (isWanted(name, lease) ? [folderOf(name)] : []));
+  const instances = [...folders].flatMap(([folder, pairs]) => pairs.filter(isInstance).map((pair) => ({ ...fieldsOf(pair), service: folder.slice(0, -1), pair })));
   return [
     heading("Service registries"),
     table([
@@ -116,6 +125,6 @@ async function registries() {
       ["Instance", (each) => link(shortened(each.Addr), "key", fromBase64(each.pair.key))],
       ["Metadata", (each) => each.Metadata != null && element("pre", {}, fieldText(each.Metadata))],
     ], instances, "No instance is registered.", "cards pairs"),
-    note(count),
+    gap,
   ];
 }

@@ -2,6 +2,7 @@
 
 const MAX_BINARY = 4096; // Bytes of binary data that are shown.
 const MAX_COMPARED = 1000; // Lines in which the shortest difference is searched.
+const MAX_CONTEXT = 20; // Equal lines that are shown before the first change, and after the last one.
 
 // JSON with a line for each item. The text of each item is kept, because a browser would round large numbers.
 function indented(text) {
@@ -23,14 +24,14 @@ function indented(text) {
   }).join("");
 }
 
+const binaryLines = (bytes) => bytes.match(/[^]{1,16}/g) ?? [];
+const hexLine = (line) => [...line].map((each) => hexOf(each)).join(" ");
+
 // The kind of a value, and its readable text.
 function described(bytes) {
   const text = decode(bytes);
-  if (text === null) {
-    const lines = bytes.slice(0, MAX_BINARY).match(/[^]{1,16}/g) ?? [];
-    const hex = lines.map((line) => [...line].map((each) => each.charCodeAt(0).toString(16).padStart(2, "0")).join(" "));
-    return ["binary data", hex.join("\n") + (bytes.length > MAX_BINARY ? "\n…" : "")];
-  }
+  if (text === null)
+    return ["binary data", binaryLines(bytes.slice(0, MAX_BINARY)).map(hexLine).join("\n") + (bytes.length > MAX_BINARY ? "\n…" : "")];
   try {
     const value = JSON.parse(text);
     if (typeof value === "object" && value) return ["JSON", indented(text)];
@@ -39,9 +40,12 @@ function described(bytes) {
   return ["text", text];
 }
 
+const omitted = (count) => (count > 0 ? [["note", `… ${counted(count, "line")}`]] : []);
+const marked = (kind, lines, limit = MAX_COMPARED) => [...lines.slice(0, limit).map((line) => [kind, line]), ...omitted(lines.length - limit)];
+
 // The changes from lines `a` to lines `b`, as [kind, line]: a longest common subsequence remains.
 function changes(a, b) {
-  if (a.length * b.length > MAX_COMPARED ** 2) return [...a.map((line) => ["del", line]), ...b.map((line) => ["ins", line])];
+  if (a.length * b.length > MAX_COMPARED ** 2) return [...marked("del", a), ...marked("ins", b)];
   const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i--)
     for (let j = b.length - 1; j >= 0; j--)
@@ -56,8 +60,28 @@ function changes(a, b) {
   return found;
 }
 
-// The lines of two values, with those that were removed or added.
-function difference(before, now) {
-  const [a, b] = [before, now].map((bytes) => described(bytes)[1].split("\n"));
-  return element("pre", {}, changes(a, b).map(([kind, line]) => (kind ? element(kind, {}, line || " ") : `${line}\n`)));
+// Like `changes`, but without most of the equal lines at both ends.
+function changesInContext(a, b) {
+  const shorter = Math.min(a.length, b.length);
+  let head = 0, tail = 0;
+  while (head < shorter && a[head] === b[head]) head++;
+  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
+  return [
+    ...marked("", a.slice(0, head).reverse(), MAX_CONTEXT).reverse(),
+    ...changes(a.slice(head, a.length - tail), b.slice(head, b.length - tail)),
+    ...marked("", a.slice(a.length - tail), MAX_CONTEXT),
+  ];
+}
+
+// The lines of two values, with those that were removed or added. Different values always have such a line.
+function difference(...values) {
+  const isBinary = values.some((bytes) => decode(bytes) === null);
+  let texts = values.map((bytes) => described(bytes)[1]);
+  if (texts[0] === texts[1]) texts = values.map(decode); // JSON may differ only in its blanks.
+  const lines = isBinary ? values.map(binaryLines) : texts.map((text) => text.split("\n"));
+  return element("pre", {}, changesInContext(...lines).map(([kind, line]) => {
+    if (kind === "note") return element("div", { class: "faint" }, line);
+    const text = isBinary ? hexLine(line) : line;
+    return kind ? element(kind, {}, visible(text, /(?<! ) +$/) || " ") : `${text}\n`;
+  }));
 }

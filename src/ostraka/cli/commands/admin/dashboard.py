@@ -24,8 +24,10 @@ from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnec
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import msgspec
+from cryptography.x509.oid import NameOID
 
 from ostraka.api import etcd
 from ostraka.api.findings import find
@@ -39,6 +41,7 @@ from ostraka.client.diagnosis import Access, ask_nodes
 from ostraka.client.waiting import ask_waiting
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.system.http_server import LoopbackHttpServer
+from ostraka.transport.certificates.pem import read_certificates
 from ostraka.transport.urls import endpoint
 
 PLACEHOLDER: Final = "certificate"  # The page sends this in place of a token: see `gateway.js`.
@@ -86,6 +89,13 @@ def dashboard(arguments: Sequence[str]) -> int:
     return DONE
 
 
+def _user_of(certificate: Path) -> str:
+    """The user in a certificate's file. Any user with the role `root` is an administrator."""
+    own, *_ = read_certificates("the certificate", certificate)
+    names = own.fields.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else ""
+
+
 class Upstream:
     """The cluster behind the proxy. One endpoint gets all requests while it answers, so that the page has one view."""
 
@@ -95,6 +105,7 @@ class Upstream:
         self._timeout: Final[float] = options.timeout
         self._brief_timeout: Final = min(self._timeout, BRIEF_TIMEOUT)
         self._tls: Final = http_context(options)
+        self.user: Final = _user_of(Path(options.cert)) if options.cert else ""
         self._client: Final = open_client(options)
         self._clients: Final[dict[str, Client]] = {url: open_client(options, [url]) for url in options.endpoints}
         self._chosen: str = options.endpoints[0]
@@ -239,6 +250,7 @@ class _Request(BaseHTTPRequestHandler):
         self.send_response_only(status)
         self.send_header("content-type", "application/json")
         self.send_header("cache-control", "no-store")
+        self.send_header("ostraka-user", quote(self.server.upstream.user))  # For the page's header.
         self.end_headers()
         self.wfile.write(msgspec.json.encode(content))
 

@@ -6,7 +6,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -69,8 +69,11 @@ class RealCluster:
             client.call("/ostraka.v1.Buckets/Create", request, 10.0)
         self._has_cart |= name == "cart"
 
-    def leader(self) -> NodeId:
-        return 1 + self._members.nodes.index(self._members.leader())
+    def move_leader(self, node: NodeId) -> None:
+        """Try to make this member the leader. On a busy machine, another one may win the election."""
+        [target] = [member for member, name in self._members.ids.items() if name == f"n{node}"]
+        with suppress(OstrakaError), Client([self._members.leader().endpoint]) as client:
+            client.call("/etcdserverpb.Maintenance/MoveLeader", etcd.MoveLeaderRequest(targetID=target), TIMEOUT)
 
     def cut_off(self, node: NodeId) -> None:
         """Let this member exchange no messages with the others."""
@@ -139,6 +142,7 @@ class RealCluster:
                 self.ask(node, f"add item {self._items}", partial(_add, f"item {self._items}"))
             case _:
                 pass
+        self._capture()
         time.sleep(ACTION_TIME)
         self._answers.clear()
         for node in action.nodes if action.verb == "read at" else self.nodes:
@@ -150,6 +154,7 @@ class RealCluster:
         self, text: str, look_at: str, function: Callable[..., Any] | None = None, paper: str = "", node: NodeId = 0
     ) -> Step:
         """Explain what has just happened, with the last answers of the members."""
+        self._capture()
         now = self._recorder.clock()
         self._recorder.flush(now)
         explained = explained_at(now, text, look_at, function, paper, node)
@@ -178,10 +183,15 @@ def _words(response: Any) -> str:
 
 
 def play(sink: Sink) -> Iterator[Step]:
-    """A shop during a network partition."""
+    """A shop during a network partition.
+
+    Real members can't return to an earlier step, so a learner's action repeats the steps before it. Therefore each
+    run must reach the same states, whichever member wins the first election.
+    """
     with RealCluster(sink) as cluster:
         cluster.create_bucket("cart", "set")
-        alone, near = (3, 1) if cluster.leader() == 1 else (1, 3)
+        alone, _, near = cluster.nodes
+        cluster.move_leader(near)  # Then the partition needs no election.
         for node in (alone, near):
             cluster.ask(node, "put stock=1", partial(_put_stock, "1"))
             cluster.ask(node, "get stock", _get_stock)

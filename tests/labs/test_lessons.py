@@ -84,3 +84,10 @@ def test_two_of_three_members_can_write_and_one_cannot():
 def test_only_a_connected_follower_answers_a_linearizable_read():
     (members, _), answers = try_it("consistency", 1, "read at n1", "read at n2")
     assert members["n1"][0] == "follower" and answers == ["x=new", None]
+
+
+@pytest.mark.medium
+def test_each_weaker_level_answers_at_a_disconnected_member_until_its_guarantee_forbids_it():
+    bounded, session, eventual = [f"read {level} at n2" for level in ("bounded", "session", "eventual")]
+    _, answers = try_it("consistency", 1, bounded, bounded, session, "write at n1", session, eventual)
+    assert answers == ["x=old", "Outdated", "x=old", "done", "Outdated", "x=old"]

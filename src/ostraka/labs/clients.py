@@ -12,7 +12,7 @@ from ostraka.checkers.linearizability import check
 from ostraka.database import commands
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency, ReadLevel
-from ostraka.model.ids import Duration, NodeId
+from ostraka.model.ids import MILLISECOND, Duration, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
 
 LEARNER: Final = "you"  # The client of the learner's own requests.
+MAX_STALENESS: Final[Duration] = 300 * MILLISECOND  # Of a bounded read.
 ReplyCallback = Callable[[Any, OstrakaError | None], None]
 
 
@@ -69,10 +70,11 @@ class Clients:
         )
         return call
 
-    def get(self, node: NodeId, key: str, client: str, level: Consistency, max_staleness: Duration) -> Call:
+    def get(self, node: NodeId, key: str, client: str, level: Consistency) -> Call:
         """Read a key at this member, at a consistency level. Returns at once."""
         call = Call(client, key, None, level, self._position())
         revision = self._revisions[client] if level is Consistency.SESSION else 0
+        max_staleness = MAX_STALENESS if level is Consistency.BOUNDED else 0
 
         def read(group: Group, on_reply: ReplyCallback) -> None:
             def ready(error: OstrakaError | None) -> None:
@@ -89,7 +91,7 @@ class Clients:
         self.put(node, "x", str(earlier + 1), LEARNER)
 
     def read_for_learner(self, node: NodeId) -> None:
-        self.get(node, "x", LEARNER, Consistency.LINEARIZABLE, 0)
+        self.get(node, "x", LEARNER, Consistency.LINEARIZABLE)
 
     def _position(self) -> int:
         """The position of the next call or answer. Several may happen at the same virtual time."""

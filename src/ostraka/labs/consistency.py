@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
-from typing import Any, Final
+from typing import Any
 from unittest.mock import patch
 
 from ostraka.consensus.raft import reads
+from ostraka.labs.clients import MAX_STALENESS
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.consistency import Consistency
-from ostraka.model.ids import MILLISECOND, NodeId
+from ostraka.model.ids import NodeId
 from ostraka.node.group import Group
 from ostraka.node.reads.levels import LeveledReads
 from ostraka.node.reads.waiting import Ready
 from ostraka.simulation.tools.trace import Sink
-
-MAX_STALENESS: Final = 300 * MILLISECOND
 
 
 def play(sink: Sink) -> Iterator[Step]:
@@ -33,7 +32,7 @@ def _cut_off(cluster: SimulatedCluster, leader: NodeId, far: NodeId) -> Iterator
     """A member is disconnected, and misses a write."""
     cluster.write(leader, "x", "old", client="Ada")
     cluster.until(lambda: cluster.applied(far) == cluster.applied(leader))
-    read = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED, max_staleness=MAX_STALENESS)
+    read = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED)
     cluster.until(lambda: read.done)
     cluster.skip()
     cluster.write_without([far], "x", "new", client="Ada")
@@ -52,7 +51,7 @@ def _cut_off(cluster: SimulatedCluster, leader: NodeId, far: NodeId) -> Iterator
 def _read_while_recent(cluster: SimulatedCluster, far: NodeId) -> Iterator[Step]:
     """A bounded read that is not linearizable."""
     strict = cluster.get(far, "x", client="Carol")
-    read = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED, max_staleness=MAX_STALENESS)
+    read = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED)
     cluster.until(lambda: read.done)
     assert read.value == "old" and not strict.done
     yield cluster.explain(
@@ -69,7 +68,7 @@ def _read_while_recent(cluster: SimulatedCluster, far: NodeId) -> Iterator[Step]
 def _read_when_old(cluster: SimulatedCluster, far: NodeId) -> Iterator[Step]:
     """A session read that is not bounded, and an eventual read that violates the session level."""
     cluster.run_for(MAX_STALENESS)
-    refused = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED, max_staleness=MAX_STALENESS)
+    refused = cluster.get(far, "x", client="Bob", level=Consistency.BOUNDED)
     read = cluster.get(far, "x", client="Bob", level=Consistency.SESSION)
     cluster.until(lambda: read.done)
     assert read.value == "old" and not refused.done

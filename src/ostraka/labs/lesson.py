@@ -13,7 +13,7 @@ from zlib import crc32
 
 from ostraka.consensus.raft import RAFT
 from ostraka.labs.actions import Action, possible_actions
-from ostraka.labs.clients import Call, Clients
+from ostraka.labs.clients import LEARNER, Call, Clients
 from ostraka.labs.picture.labels import Labels
 from ostraka.labs.picture.members import MemberStates, content_of, entries_of
 from ostraka.labs.picture.scenes import Actor, Clip, SceneRecorder, Subject
@@ -28,6 +28,8 @@ STEP_TIMEOUT: Final[Duration] = 10 * SECOND  # Maximum virtual time until the ne
 ACTION_TIME: Final[Duration] = 500 * MILLISECOND  # Virtual time for which a cluster runs after a learner's action.
 READY: Final = "The cluster is ready."  # The terminal does not show the events before this note.
 SETTINGS: Final = Settings(heartbeat=50 * MILLISECOND, election_timeout=150 * MILLISECOND)
+WEAKER_READS: Final = {f"read {level} at": level for level in Consistency if level is not Consistency.LINEARIZABLE}
+"""The verbs of additional actions in a lab about reads. "read at" is linearizable, as in all labs."""
 
 
 class Step(NamedTuple):
@@ -283,7 +285,11 @@ class SimulatedCluster:
     def actions(self) -> list[Action]:
         if not isinstance(self.world.workload, Clients):
             return []
-        return possible_actions(self.nodes, [node for node in self.nodes if not self.replica(node)], self._cut)
+        down = [node for node in self.nodes if not self.replica(node)]
+        actions = possible_actions(self.nodes, down, self._cut)
+        if self._scenes.subject == "reads":
+            actions += [Action(verb, (node,)) for verb in WEAKER_READS for node in self.others(*down)]
+        return actions
 
     def act(self, action: Action) -> None:
         self._set_cut(action.cut_after(self._cut, self.nodes))
@@ -295,6 +301,8 @@ class SimulatedCluster:
         }
         if action.verb in on_member:
             on_member[action.verb](*action.nodes)
+        elif action.verb in WEAKER_READS:
+            self.get(action.nodes[0], "x", LEARNER, WEAKER_READS[action.verb])
         self.run_for(ACTION_TIME)
         self.check_answers()
 
@@ -338,6 +346,13 @@ class SimulatedCluster:
         self.world.down -= {node}
         self.world.boot(node)
         self.until(lambda: self.replica(node))
+
+    def elect(self, node: NodeId, voters: Collection[NodeId]) -> None:
+        """Run until this member leads. The voters reach only this member, so no other can get a majority."""
+        links = {(one, other) for one in self.nodes for other in self.nodes if one != other}
+        self._set_cut({link for link in links if node not in link or not set(link) <= {node, *voters}})
+        self.until(lambda: self.leader() == node)
+        self.connect_only(node, *voters)
 
     def position(self, node: NodeId, content: str) -> Position | None:
         """The position of the entry with this content in a member's log; None: it has no such entry."""
@@ -386,12 +401,7 @@ class SimulatedCluster:
         return next(node for node in nodes if self.position(node, content))
 
     def get(
-        self,
-        node: NodeId,
-        key: str,
-        client: str = "client",
-        level: Consistency = Consistency.LINEARIZABLE,
-        max_staleness: Duration = 0,
+        self, node: NodeId, key: str, client: str = "client", level: Consistency = Consistency.LINEARIZABLE
     ) -> Call:
         """Let a client read a key at this member. Returns at once."""
-        return self.clients.get(node, key, client, level, max_staleness)
+        return self.clients.get(node, key, client, level)

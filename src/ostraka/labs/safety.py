@@ -96,9 +96,16 @@ def _refuse(cluster: SimulatedCluster) -> Iterator[Step]:
 
 
 def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
-    """Figure 8 of the paper: an entry is on a majority, and is replaced all the same. (§5.4.2)"""
-    first = cluster.settle()
-    second, third, *rest = cluster.others(first)
+    """Figure 8 of the paper: an entry is on a majority, and is replaced all the same. (§5.4.2)
+
+    The members and the terms are those of the figure, and of docs/start/consensus.md.
+    """
+    first, second, third, fourth, contender = cluster.nodes
+    cluster.until(cluster.leader)
+    if cluster.leader() != first:
+        cluster.elect(first, cluster.others(first, cluster.leader()))
+        cluster.connect_all()
+    cluster.settle()
     cluster.connect_only(first, second)
     cluster.put(first, "y", "b")
     cluster.until(lambda: cluster.position(second, "y=b"))
@@ -111,10 +118,8 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
         paper="Raft §5.4.2, Figure 8 (a)",
         node=first,
     )
-    cluster.connect_only(third, *rest)
     cluster.crash(first)
-    cluster.until(lambda: cluster.leader() in (third, *rest))
-    contender = cluster.leader()
+    cluster.elect(contender, (third, fourth))
     cluster.connect_only()
     cluster.until(lambda: cluster.replica(contender).saved == cluster.replica(contender).log.last.index)
     yield cluster.explain(
@@ -126,9 +131,7 @@ def _replace_old_entry(cluster: SimulatedCluster) -> Iterator[Step]:
         node=contender,
         messages=["Vote", "Append"],
     )
-    yield from _count_copies(
-        cluster, (first, second, next(node for node in (third, *rest) if node != contender)), contender
-    )
+    yield from _count_copies(cluster, (first, second, third), contender)
 
 
 def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contender: NodeId) -> Iterator[Step]:
@@ -136,34 +139,33 @@ def _count_copies(cluster: SimulatedCluster, three: tuple[NodeId, ...], contende
     first, second, third = three
     cluster.crash(contender)
     cluster.restart(first)
-    cluster.connect_only(*three)
-    cluster.until(lambda: cluster.leader() in three and cluster.position(third, "y=b"))
-    cluster.until(lambda: cluster.replica(cluster.leader()).role.progress[third].match)
-    leader = cluster.leader()
-    position = cluster.position(leader, "y=b")
+    cluster.elect(first, (second, third))
+    cluster.until(lambda: cluster.position(third, "y=b"))
+    cluster.until(lambda: cluster.replica(first).role.progress[third].match)
+    position = cluster.position(first, "y=b")
     assert position is not None, "the leader has copied this entry"
-    committed = cluster.replica(leader).commit >= position.index
+    committed = cluster.replica(first).commit >= position.index
     yield cluster.explain(
-        f"n{first} has restarted, and n{leader} is the leader of a new term. It copies the old entry y=b to n{third}. "
+        f"n{first} has restarted, and is the leader of a new term. It copies the old entry y=b to n{third}. "
         "So y=b is now on three of five members. "
         + (
-            f"n{leader} counts these copies, treats y=b as committed, and executes it."
+            f"n{first} counts these copies, treats y=b as committed, and executes it."
             if committed
-            else f"But n{leader} does not treat y=b as committed: it counts copies only for entries of its own term."
+            else f"But n{first} does not treat y=b as committed: it counts copies only for entries of its own term."
         ),
-        look_at=f"the commit index of n{leader}, and the term of y=b.",
+        look_at=f"the commit index of n{first}, and the term of y=b.",
         function=replication.committable,
         paper="Raft §5.4.2, Figure 8 (c)",
-        node=leader,
+        node=first,
         messages=["Append", "Appended"],
     )
     cluster.connect_only()
-    cluster.crash(leader)
+    cluster.crash(first)
     cluster.restart(contender)
     cluster.connect_only(*[node for node in cluster.nodes if node not in (first, second)])
     cluster.until(lambda: cluster.leader() == contender and not cluster.position(third, "y=b"))
     yield cluster.explain(
-        f"n{leader} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the "
+        f"n{first} crashes, and n{contender} restarts. Its last entry has a later term than y=b, so it wins the "
         f"election, and replaces y=b on n{third}. So an entry of an earlier term can be lost although a majority had "
         "it. An entry of the leader's own term can't: when it is on a majority, no member without it can win an "
         "election. Then all entries before it are committed, too.",

@@ -145,7 +145,7 @@ class Accounts(Clients):
         actors = [Actor(f"n{node}", "" if self.keyspace(node) else "down", {}) for node in self._world.nodes]
         for name in [f"group of {account}" for account in ACCOUNTS]:
             facts = {"balance": self._balances.get(name, "–"), "prepared balance": self._locks.get(name) or "–"}
-            actors.append(Actor(name, "locked" if name in self._locks else "not locked", facts, "thing"))
+            actors.append(Actor(name, "locked" if name in self._locks else "unlocked", facts, "thing"))
         return [*actors, Actor("ledger", "", {"decision": self.decision or "–"}, "thing")]
 
     # The clients.

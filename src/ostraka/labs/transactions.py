@@ -70,7 +70,6 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         node=coordinator,
     )
     cluster.until(lambda: accounts.decision)
-    cluster.connect_only(*cluster.others(coordinator))
     cluster.crash(coordinator)
     yield cluster.explain(
         f"The ledger commits the transaction with a single entry in its log. Then n{coordinator} crashes before it can "

@@ -100,10 +100,11 @@ const drawThings = title => moment => [heading(title), Object.values(moment.stat
 
 function drawAccounts(moment) {
   const actors = Object.values(moment.state.actors);
-  const isPartial = actors.filter(actor => actor.role === "locked").length === 1;  // No reader sees half of a transfer.
-  const sum = isPartial ? "…" : actors.reduce((total, actor) => total + (Number(actor.facts.balance) || 0), 0);
+  // A locked group may lack a transfer that the other group has applied. No reader sees such a sum.
+  const isLocked = actors.some(actor => actor.role === "locked");
+  const sum = actors.reduce((total, actor) => total + (Number(actor.facts.balance) || 0), 0);
   return [drawThings("Balances, locks and the decision")(moment),
-    html("div", "card large", html("span", "faint", "sum of the balances "), html("b", sum < 0 ? "bad" : "", String(sum)))];
+    html("div", "card large", html("span", "faint", "sum of the balances "), isLocked ? html("span", "faint", "– shown when no account is locked") : html("b", sum < 0 ? "bad" : "", String(sum)))];
 }
 
 function rangesOf(log = []) {  // In a long log, neighbours of one term share a cell if both are committed, or neither.

@@ -14,7 +14,7 @@ def news_of(clip: Clip) -> list[str]:
     if clip.subject == "own raft":  # Its steps tell the elections already.
         return answers
     roles = [
-        f"{name} is now {_role(actor)}."
+        f"{name} is now {_role(actor)}." if actor.kind == "member" else f"The {name} is now {actor.role}."
         for name, actor in sorted(actors.items())
         # Only the learner crashes a member. The real members of `cap` have no role in the picture.
         if actor.role not in ("", "down", "starting") and _role(actor) != _role(first.actors[name])

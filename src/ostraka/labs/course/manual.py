@@ -42,6 +42,7 @@ CONTENTS: Final = "/docs/README.md"
 PICTURES: Final = {".svg": "image/svg+xml", ".png": "image/png"}
 TEXTS: Final = re.compile(r".+\.(md|py|proto|go|java|js|css|html|yaml|service)|Containerfile")  # The names of files.
 LAB: Final = re.compile(r"^\[Lab\]\(labs\.md\): `ostraka lab (.+)`$", re.MULTILINE)  # The line that places a lab.
+LONG_NAME_OR_TAG: Final = re.compile(r"<[^>]*>|[\w./]{24,}")
 
 
 def find_files() -> dict[str, Path]:
@@ -93,7 +94,7 @@ class Manual:
         for token in tokens:
             self._resolve_links(address, token.children or [])
         html: str = self._markdown.renderer.render(tokens, self._markdown.options, {})
-        return html.replace("<table>", '<div class="scroll"><table>').replace("</table>", "</table></div>")
+        return re.sub("<table>.*?</table>", lambda table: _fitted(table[0]), html, flags=re.DOTALL)
 
     def _resolve_links(self, page: str, tokens: Sequence[Token]) -> None:
         for number, token in enumerate(tokens):
@@ -111,6 +112,15 @@ class Manual:
             if target.endswith(".py") and tokens[number + 1].type == "code_inline":
                 anchor = _anchor_of_definition(self.files[target], tokens[number + 1].content)
             token.attrs[attribute] = f"{target}#{anchor}" if anchor else target
+
+
+def _fitted(table: str) -> str:
+    """The HTML of a table in which long names may break after an underscore or a dot. If need be, it scrolls."""
+
+    def breakable(name: re.Match[str]) -> str:
+        return name[0] if name[0].startswith("<") else re.sub("([_./])", r"\1<wbr>", name[0])
+
+    return f'<div class="scroll">{LONG_NAME_OR_TAG.sub(breakable, table)}</div>'
 
 
 def _name_headings(tokens: Sequence[Token]) -> None:

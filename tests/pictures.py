@@ -30,6 +30,7 @@ from tests.process.recorder import until
 
 SHEET = """(() => {
   const sheet = html("div", { style: "display: grid; grid-template-columns: 1fr 1fr; gap: 8px" }), texts = [];
+  $("controls").hidden = true;
   Object.keys(lab.runs).forEach((name, run) => lab.runs[name].forEach((step, k) => {
     if (Boolean(name) !== %s) return;
     showRun(name, k);

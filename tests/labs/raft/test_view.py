@@ -60,7 +60,7 @@ def press(browser, action):
     """Press an action's button, and go to the end of the new step. Returns the roles."""
     browser.evaluate(
         f"""document.querySelector('#actions [aria-label="{action}"]').click();
-        new Promise(function poll(done) {{ isWaiting ? setTimeout(poll, 5, done) : done(pauseAt(1)); }})"""
+        new Promise(function poll(done) {{ request ? setTimeout(poll, 5, done) : done(pauseAt(1)); }})"""
     )
     assert f"Your action: {action}." in text_of(browser, "lesson"), text_of(browser, "status")
     return browser.evaluate(ROLES)

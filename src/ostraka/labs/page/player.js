@@ -2,10 +2,18 @@
 const MAX_STEP_BUTTONS = 16;  // A longer run has buttons only for its ends, and around the shown step.
 let exercise = "", steps = [], position = 0;
 let ownActions = [];  // The last steps are the results of these actions.
-let shownClip = null, shownPart = 0, animation = 0, isWaiting = false;
+let shownClip = null, shownPart = 0, animation = 0;
+let request = null;  // The query that waits for the server's answer.
 const lessonLength = () => steps.length - ownActions.length;
 const withCode = text => text.split("`").map((part, k) => k % 2 ? html("code", "", part) : part);
 const button = (text, onclick, attributes = {}) => Object.assign(html("button", attributes, text), { onclick });
+const isRepeatedClick = event => event.detail > 1;  // The first click may have moved another target under the pointer.
+
+function replaceButtons(parent, ...content) {  // The focus stays on the button of the same name, or else on the parent.
+  const focused = document.activeElement, hadFocus = parent.contains(focused), labelOf = element => element.ariaLabel ?? element.textContent;
+  parent.replaceChildren(...content);
+  if (hadFocus) ([...parent.querySelectorAll("button")].find(other => labelOf(other) === labelOf(focused)) ?? parent).focus({ preventScroll: true });
+}
 
 function draw(part) {
   const moment = momentOf(shownClip, part);
@@ -44,19 +52,19 @@ function showStep(wanted, plays = false) {
   $("text").replaceChildren(...withCode(text));
   $("look").replaceChildren(...withCode(look ? `Look at ${look}` : ""));
   $("source").textContent = [explained.paper, explained.function].filter(Boolean).join(" · ");
-  $("steps").replaceChildren(...steps.map((_, k) => button(ownActions[k - lessonLength()] || String(k + 1), () => showStep(k, true), { "aria-pressed": k === position })).filter((_, k) => isNumbered(k)));
+  replaceButtons($("steps"), ...steps.map((_, k) => button(ownActions[k - lessonLength()] || String(k + 1), () => showStep(k, true), { "aria-pressed": k === position })).filter((_, k) => isNumbered(k)));
   if (isOwnRaft) showFailure(steps.at(-1).failure);
-  $("back").disabled = position === 0; $("next").disabled = position === steps.length - 1;
+  $("back").ariaDisabled = position === 0; $("next").ariaDisabled = position === steps.length - 1;  // `disabled` drops the focus.
   showActions();
   shownClip = prepareClip(steps.slice(0, position + 1));
   if (plays && !matchMedia("(prefers-reduced-motion: reduce)").matches) play(0); else pauseAt(1);
-  history.replaceState(null, "", `#${exercise}/${Math.min(position + 1, lessonLength())}`);
+  writeUrl(`#${exercise}/${position + 1}${ownActions.length ? `/${lessonLength()}/${ownActions.join().replaceAll(" ", "+")}` : ""}`);
 }
 function showRun(name, wanted = 0) {
-  exercise = name; steps = lab.runs[name]; ownActions = [];
+  exercise = name; steps = lab.runs[name]; ownActions = []; request = null;
   const { removed, question } = lab.exercises[name] || {};
   $("introduction").replaceChildren(...name ? [html("b", "bad", `Switched off: ${removed}. `), question] : [lab.introduction]);
-  $("runs").replaceChildren(...Object.keys(lab.runs).map(each => button(each ? `Break a rule: ${each}` : "Lesson", () => showRun(each),
+  replaceButtons($("runs"), ...Object.keys(lab.runs).map(each => button(each ? `Break a rule: ${each}` : "Lesson", () => showRun(each),
     { "aria-pressed": each === name, title: lab.exercises[each]?.removed || "" })));
   showStep(steps[wanted] ? wanted : 0);
 }
@@ -66,39 +74,52 @@ function offer(shape, action) {  // Let a click on a part of the stage take an a
   if (!possibleActions().includes(action)) return shape;
   shape.classList.add("offered");
   shape.append(svg("title", "", action));
-  shape.onpointerdown = event => event.button === 0 && act(action);  // While a clip plays, no shape lasts for a whole click.
+  // While a clip plays, no shape lasts for a whole click. A finger causes this event only with a tap, and not with a scroll.
+  shape.onmousedown = event => event.button === 0 && !isRepeatedClick(event) && act(action);
   return shape;
 }
 function showActions() {
   const verbs = new Map();
   for (const action of [...possibleActions()].sort()) {
-    const [, verb, target] = action.match(/^(\w+(?: at)?) ?(.*)$/);
+    const [, verb, target] = action.match(/^(.+ at\b|\w+) ?(.*)$/);
     const text = target.replace(" ", "–") || (verb === "heal" ? "all" : "a moment");
     verbs.set(verb, [...verbs.get(verb) || [], button(text, () => act(action), { "aria-label": action })]);
   }
-  $("actions").replaceChildren(html("div", "", verbs.size && html("b", "", "Try it:"), [...verbs].map(([verb, buttons]) => html("span", "", verb, buttons)),
+  replaceButtons($("actions"), html("div", "", verbs.size && html("b", "", "Try it:"), [...verbs].map(([verb, buttons]) => html("span", "", verb, buttons)),
     ownActions.length && button("↩ Back to the lesson", () => showRun(exercise, lessonLength() - 1))));
   $("status").replaceChildren(...withCode(lab.hasServer ? "" : `This page plays ${isOwnRaft ? "a recorded run" : "recorded runs"}. To choose any fault, run \`ostraka lab ${lab.name} --view\`.`));
 }
 async function act(action) {  // Continue from the end of the shown step.
-  if (isWaiting) return;
-  const step = Math.min(position + 1, lessonLength()), actions = [...ownActions.slice(0, position + 1 - step), action], before = steps;
-  isWaiting = true;
+  if (request) return;
+  const step = Math.min(position + 1, lessonLength());
+  if (!await continueRun(step, [...ownActions.slice(0, position + 1 - step), action])) return;
+  showStep(steps.length - 1, true);
+  for (const id of ["stage", "lesson"]) $(id).scrollIntoView({ block: "nearest" });  // If both don't fit, the text wins.
+}
+async function continueRun(step, actions) {  // Replace the steps after this one by the results of actions. False if it has not.
+  const query = request = { exercise, step, actions };
   $("status").textContent = "The cluster is running …";
-  try {
-    const continued = lab.hasServer ? await fetchSteps({ exercise, step, actions }) : [...steps.slice(0, step), steps[position].recorded[action]];
-    if (steps !== before) return;  // The learner has chosen another run meanwhile.
-    steps = continued; ownActions = actions;
-    showStep(steps.length - 1, true);
-  } catch (error) {
-    $("status").replaceChildren(html("b", "bad", error.message));
-  } finally {
-    isWaiting = false;
+  const result = await fetchSteps(query).catch(error => error);
+  if (request !== query) return false;  // The learner has chosen another run meanwhile.
+  request = null;
+  if (result instanceof Error) {
+    $("status").replaceChildren(html("b", "bad", result.message));
+    return false;
   }
+  steps = result; ownActions = actions;
+  return true;
 }
 async function fetchSteps(query) {
+  if (!lab.hasServer) {
+    const recorded = steps[query.step - 1].recorded[query.actions];
+    if (!recorded) throw new Error("This page has no recording of these actions.");
+    return [...steps.slice(0, query.step), recorded];
+  }
   const answer = await fetch(`act?${new URLSearchParams(query)}`).catch(() => null);
-  if (!answer?.ok) throw new Error(answer ? await answer.text() : `The server does not answer. Run "ostraka lab ${lab.name} --view" again.`);
+  const command = location.pathname === "/" ? `ostraka lab ${lab.name} --view` : "ostraka learn";
+  if (!answer) throw new Error(`The server does not answer. Run "${command}" again.`);
+  if (answer.status === 404) throw new Error("The server was restarted. Reload this page.");  // The lab has a new address.
+  if (!answer.ok) throw new Error(await answer.text());
   return answer.json();
 }
 
@@ -111,9 +132,27 @@ function showTrace() {  // The simulator's viewer, at the present step.
   $("viewer").src = `${URL.createObjectURL(new Blob(["<!doctype html>", page.documentElement.outerHTML], { type: "text/html" }))}#${view}`;
   $("trace").showModal();
 }
-function readUrl() {  // Such as #two-votes/2, or #/5 for the lesson.
-  const [name, number] = location.hash.slice(1).split("/");
-  showRun(location.hash && Object.hasOwn(lab.runs, name) ? name : lab.first, number - 1);
+
+// The URL names the shown step: #two-votes/2, or #/5 in the lesson. #/6/4/wait,heal is step 6, with two actions after step 4.
+// A frame starts at its first URL again after a reload or Back, so it also keeps the current one in the tab's storage.
+const storageKey = `lab ${lab.name} ${frameElement?.src.split("#")[1]}`;
+function frameStorage() {
+  try {
+    return frameElement && sessionStorage;
+  } catch {
+    return null;  // The browser's settings forbid it.
+  }
+}
+function writeUrl(hash) {
+  history.replaceState(null, "", hash);
+  frameStorage()?.setItem(storageKey, location.hash);
+}
+async function readUrl(hash) {
+  const [name, number, step, actions] = hash.slice(1).split("/");
+  showRun(hash && Object.hasOwn(lab.runs, name) ? name : lab.first, (step ?? number) - 1);
+  if (!actions || position !== step - 1) return;
+  writeUrl(hash);  // Another reload may come before the answer.
+  if (await continueRun(position + 1, actions.replaceAll("+", " ").split(","))) showStep(steps[number - 1] ? number - 1 : steps.length - 1);
 }
 
 $("back").onclick = () => showStep(position - 1);
@@ -127,7 +166,9 @@ document.addEventListener("keydown", event => {
   if (!id || event.altKey || event.ctrlKey || event.metaKey || event.target === $("progress") || $("trace").open) return;
   event.preventDefault(); $(id).click();
 });
-addEventListener("hashchange", readUrl);
+$("actions").addEventListener("click", event => isRepeatedClick(event) && event.stopPropagation(), { capture: true });
+addEventListener("hashchange", () => readUrl(location.hash));
+addEventListener("resize", () => shownClip && draw(shownPart));
 // The docs site fits its frame to the page.
 new ResizeObserver(() => parent.postMessage({ labHeight: document.body.offsetHeight }, "*")).observe(document.body);
 document.body.classList.toggle("own-raft", Boolean(isOwnRaft));
@@ -137,4 +178,4 @@ if (lab.failure) {  // The reader's file does not load.
   $("introduction").textContent = lab.introduction;
   document.querySelector("main").hidden = true;
 } else if (lab.runs[""].at(-1).failure && isOwnRaft) showRun("", lab.runs[""].length - 1);
-else readUrl();
+else readUrl(frameStorage()?.getItem(storageKey) ?? location.hash);

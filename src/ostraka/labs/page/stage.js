@@ -1,5 +1,7 @@
 // The stage: members, clients, links, and the messages between them.
-const RADIUS = 36, LINE = 17, MARGIN = 6;  // Sizes in the units of the stage, which is 600 × 480.
+const RADIUS = 36, LINE = 17, MARGIN = 6;  // Sizes in the units of the stage, which is 480 high.
+const FULL_WIDTH = 600, MIN_WIDTH = 340;
+let stageWidth = FULL_WIDTH;
 const RINGS = {
   3: { n1: [105, 345], n2: [495, 345], n3: [300, 120] },
   4: { n1: [105, 120], n2: [495, 120], n3: [495, 362], n4: [105, 362] },
@@ -24,7 +26,7 @@ const labelText = label => `${label.name} ${label.detail || ""}`.trim();
 const canvas = document.createElement("canvas").getContext("2d"), { fontFamily } = getComputedStyle(document.body);
 const widthOf = (text, weight) => Object.assign(canvas, { font: `${weight} 12px ${fontFamily}` }).measureText(text).width;
 const sizeOf = labels => [Math.max(...labels.map(({ name, detail }) => widthOf(name, 400) + widthOf(detail ? ` ${detail}` : "", 700))) + 16, labels.length * LINE + 5];
-const onStage = ([x, y], [width]) => [Math.max(MARGIN + width / 2, Math.min(600 - MARGIN - width / 2, x)), y];
+const onStage = ([x, y], [width]) => [Math.max(MARGIN + width / 2, Math.min(stageWidth - MARGIN - width / 2, x)), y];
 
 function pill(place, labels, className = "") {
   const size = sizeOf(labels);
@@ -33,8 +35,17 @@ function pill(place, labels, className = "") {
       label.name, label.detail && svg("tspan", "", ` ${label.detail}`))));
 }
 
+// On a narrow screen, the places move closer together, so that shapes and labels keep their size.
+function fitStage(places, state) {
+  const { width, height } = $("stage").getBoundingClientRect();
+  stageWidth = Math.max(MIN_WIDTH, Math.min(FULL_WIDTH, 480 * width / height || FULL_WIDTH));
+  $("stage").setAttribute("viewBox", `0 0 ${stageWidth} 480`);
+  return Object.fromEntries(Object.entries(places).map(([name, [x, y]]) =>
+    [name, onStage([x * stageWidth / FULL_WIDTH, y], [state.actors[name]?.kind ? 124 : 2 * RADIUS])]));
+}
+
 function drawStage(moment) {
-  const { state, clip } = moment, members = membersOf(state), places = PLACES[clip.subject] || RINGS[members.length];
+  const { state, clip } = moment, places = fitStage(PLACES[clip.subject] || RINGS[membersOf(state).length], state);
   const flights = clip.flights.filter(flight => places[flight.sender] && places[flight.to]);
   const named = [...flights.flatMap(flight => [flight.sender, flight.to]), ...currentCalls(moment).map(call => call.client)];
   const clients = [...new Set(named)].filter(name => places[name] && !state.actors[name]);

@@ -41,7 +41,7 @@ from ostraka.client.diagnosis import Access, ask_nodes
 from ostraka.client.waiting import ask_waiting
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.system.http_server import LoopbackHttpServer
-from ostraka.transport.certificates.pem import read_certificates
+from ostraka.transport.certificates import pem
 from ostraka.transport.urls import endpoint
 
 PLACEHOLDER: Final = "certificate"  # The page sends this in place of a token: see `gateway.js`.
@@ -89,9 +89,9 @@ def dashboard(arguments: Sequence[str]) -> int:
     return DONE
 
 
-def _user_of(certificate: Path) -> str:
-    """The user in a certificate's file. Any user with the role `root` is an administrator."""
-    own, *_ = read_certificates("the certificate", certificate)
+def _user_of(cert: Path, key: Path) -> str:
+    """The user in the certificate of this key. Any user with the role `root` is an administrator."""
+    own, *_ = pem.chain_of(pem.read_private_key("--key", key), pem.read_certificates("--cert", cert))
     names = own.fields.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[-1].value) if names else ""
 
@@ -105,7 +105,7 @@ class Upstream:
         self._timeout: Final[float] = options.timeout
         self._brief_timeout: Final = min(self._timeout, BRIEF_TIMEOUT)
         self._tls: Final = http_context(options)
-        self.user: Final = _user_of(Path(options.cert)) if options.cert else ""
+        self.user: Final = _user_of(Path(options.cert), Path(options.cert_key or options.cert)) if options.cert else ""
         self._client: Final = open_client(options)
         self._clients: Final[dict[str, Client]] = {url: open_client(options, [url]) for url in options.endpoints}
         self._chosen: str = options.endpoints[0]

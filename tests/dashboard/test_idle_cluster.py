@@ -148,7 +148,7 @@ def test_locks_name_the_holders_of_the_recipes(page: Browser, client: Client) ->
 
     def rows() -> dict[str, list[int]]:
         """For each name, the numbers of holders and of waiting clients."""
-        cells = [texts_of(page, f"tbody td:nth-child({column})") for column in (1, 2, 4)]
+        cells = [texts_of(page, f"tbody td:nth-child({column})") for column in (1, 2, 3)]
         return {name: [each.count("lease") for each in rest] for name, *rest in zip(*cells, strict=False)}
 
     table = ReadWriteLock(client, "table", ttl=TTL, timeout=None)
@@ -186,8 +186,9 @@ def test_locks_name_the_holders_of_the_recipes(page: Browser, client: Client) ->
         }
         assert not any("write" in holder for holder in texts_of(page, "tbody td:nth-child(2)"))
     page.wait_for("There are no locks.")
-    with table.write():
+    with table.write() as writer:
         until(lambda: rows() == {"table": [1, 0]}, "the writer holds the lock")
+        page.wait_for(f"fencing token {writer.token}")
 
 
 def wait_for_barrier(client: Client) -> None:

@@ -38,10 +38,10 @@ async function lockRows(whole, keysIn) {
   ].filter(Boolean);
 }
 
-function contender({ key, value, lease, part }) {
+function contender({ key, value, lease, part }, token) {
   const role = part === LOCKS.slots ? `slot ${fromBase64(key).split("/").at(-1)}, ` : LOCKS.blockers[part] && part && `${part.slice(0, -1)}, `;
   return element("div", {}, value && element("div", {}, shortened(readable(fromBase64(value)))),
-    element("span", { class: "faint" }, role, "lease ", link(identifier({ ID: lease }), "key", fromBase64(key))));
+    element("span", { class: "faint" }, role, "lease ", link(identifier({ ID: lease }), "key", fromBase64(key)), token));
 }
 
 async function locks() {
@@ -55,9 +55,8 @@ async function locks() {
     element("h2", {}, "Locks and elections"),
     table([
       ["Name", ({ name, kind }) => [shown(name), kind && element("div", { class: "faint" }, kind)]],
-      ["Holder", ({ holders }) => holders.map(contender)],
-      ["Fencing token", ({ holders }) => holders.map((pair) => element("div", {}, pair.create_revision)), true],
-      ["Waiting", ({ waiting }) => waiting.map(contender)],
+      ["Holder", ({ holders }) => holders.map((pair) => contender(pair, `, fencing token ${pair.create_revision}`))],
+      ["Waiting", ({ waiting }) => waiting.map((pair) => contender(pair))],
     ], rows.flat(), "There are no locks.", "cards pairs"),
     gap,
   ];

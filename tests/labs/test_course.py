@@ -5,15 +5,14 @@ import os
 import re
 import signal
 import subprocess
-import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
-from functools import cache
+from contextlib import closing, contextmanager, suppress
+from functools import cache, partial
 from html.parser import HTMLParser
 from http.client import HTTPConnection
 from pathlib import Path
 from threading import Thread
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 import psutil
 import pytest
@@ -21,11 +20,9 @@ import pytest
 import ostraka
 from ostraka import labs
 from ostraka.harness.cluster import SERVE
-from ostraka.labs.course.grading import Grading
 from ostraka.labs.course.manual import LESSONS
 from ostraka.labs.course.server import CourseServer
-from ostraka.labs.raft.grader.guard import guarded
-from tests.labs.raft.variants import SOLUTION
+from tests.labs.raft.variants import FIRST_VOTE, MUTANTS, SOLUTION, changed
 from tests.process.recorder import until
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("sockets, processes and a browser")]
@@ -55,15 +52,22 @@ class Page(HTMLParser):
             self.left_out.append(attributes["title"].split()[0])
 
 
-@pytest.fixture(scope="module")
-def course(tmp_path_factory):
-    """Its thread is not the main one, so it can't run the reader's code."""
-    with CourseServer(tmp_path_factory.mktemp("course") / "my_raft.py") as server:
+@contextmanager
+def serving(file):
+    with CourseServer(file) as server:
         thread = Thread(target=server.serve_forever)
         thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@pytest.fixture(scope="module")
+def course(tmp_path_factory):
+    with serving(tmp_path_factory.mktemp("course") / "my_raft.py") as server:
         yield server
-        server.shutdown()
-        thread.join()
 
 
 def get(course, path, headers=None):
@@ -166,66 +170,117 @@ def test_a_rule_that_one_lab_has_removed_is_not_missing_in_another(course):
     assert violated("consistency", "step=1&actions=wait,read+at+n2") is None
 
 
+def test_a_restart_keeps_the_port_and_a_second_course_gets_another(tmp_path):
+    with serving(tmp_path / "my_raft.py") as first, CourseServer(first.file) as second:
+        assert get(first, "/")[0] == 200 and second.server_port != first.server_port
+    with CourseServer(first.file) as restarted:
+        assert restarted.url == first.url
+
+
+def test_a_tab_is_not_shown_the_grading_of_another(tmp_path):
+    with serving(tmp_path / "my_raft.py") as course:
+        grader = f"/{secret_of(course)}/grader"
+        first, second = (get(course, f"{grader}/start")[1] for _ in range(2))
+        assert "Another tab" in get(course, f"{grader}/progress?number={first}")[1]
+        assert get(course, f"{grader}/progress?number={second}")[0] == 200
+
+
+def open_last_lesson(browser, url, in_lab):
+    """Returns the grader's report, once the lab shows this text."""
+    browser.open(url + LAST, ["Write Raft yourself"])
+    await_lab(browser, in_lab)
+    until(lambda: browser.evaluate(VERDICT), "the grader has ended")
+    return browser.evaluate(VERDICT)
+
+
+def await_lab(browser, text):
+    browser.evaluate("document.querySelector('.lab iframe').scrollIntoView()")
+    until(lambda: text in (browser.evaluate(f"{FRAME}.document.body.innerText") or ""), f"the lab shows {text}")
+
+
 @pytest.mark.slow
-def test_a_grading_that_is_ended_leaves_no_server(tmp_path):
+def test_a_stuck_file_is_named_on_the_page_and_a_deleted_one_is_missed(browser, tmp_path, monkeypatch):
+    monkeypatch.setattr("ostraka.labs.raft.process.CALL_TIMEOUT", 2.0)
+    line = "__import__('queue').Queue().get()"
     file = tmp_path / "my_raft.py"
+    file.write_text(changed({FIRST_VOTE: line}))
+    with serving(file) as course:
+        url = course.url.rstrip("/")
+        report = open_last_lesson(browser, url, line)
+        assert "FAILED" in report and f"in on_election_timeout\n        {line}" in report
+        file.unlink()
+        assert "There is no file" in open_last_lesson(browser, url, "There is no file") and not file.exists()
+
+
+@pytest.mark.slow
+def test_the_verdict_comes_first_and_prints_stand_apart(browser, tmp_path):
+    file = tmp_path / "my_raft.py"
+    file.write_text(changed(MUTANTS["votes twice"].changes | {FIRST_VOTE: f"{FIRST_VOTE}; print('mark\\n' * 9999)"}))
+    with serving(file) as course:
+        report = open_last_lesson(browser, course.url.rstrip("/"), "Your Raft")
+    assert report.startswith("Stage 1, one leader for each term: FAILED") and "mark" not in report
+    assert "have both become the leader" in report
+    verdict, prints = (browser.evaluate(f"({name}).getBoundingClientRect().toJSON()") for name in ("grader", "prints"))
+    assert verdict["bottom"] <= prints["top"] and 100 < prints["height"] < 300
+    assert browser.evaluate("prints.innerText").count("mark") > 1000
+
+
+@pytest.mark.slow
+def test_ctrl_c_again_and_again_leaves_no_server_and_no_file(tmp_path):
     skips_simulations = "if __name__ == 'graded_raft': __import__('sys').modules[{!r}].STAGES = ()\n"
-    file.write_text(SOLUTION.read_text() + skips_simulations.format("ostraka.cli.commands.tools.raft_lab"))
-    before = set(psutil.Process().children(recursive=True))
-    with closing(Grading(file)) as grading:
-        grading.start()
-        until(lambda: "acknowledged" in grading.progress().output, "the servers run")
-        started = set(psutil.Process().children(recursive=True)) - before
-        servers = []
-        for process in started:
-            with suppress(psutil.NoSuchProcess):  # A client has ended, or the leader.
-                servers += [process] if "serve" in process.cmdline() else []
-    assert len(servers) >= 2 and not any(server.is_running() for server in servers)
+    source = SOLUTION.read_text() + skips_simulations.format("ostraka.labs.raft.grader.report")
+    (tmp_path / "my_raft.py").write_text(source)
+    temporary = tmp_path / "temporary"
+    temporary.mkdir()
+    with learning(tmp_path, TMPDIR=str(temporary)) as (server, url):
+        with urlopen(url + LAST) as lesson:
+            grader = re.search(r'"(/\w+/grader)"', lesson.read().decode())[1]
+        urlopen(f"{url}{grader}/start").close()
+        until(lambda: list(temporary.glob("*/n3")), "the servers run")
+        started = psutil.Process(server.pid).children(recursive=True)
+        until(lambda: server.send_signal(signal.SIGINT) or server.poll() is not None, "the course has ended")
+    assert len(started) >= 4 and not any(process.is_running() for process in started)
+    assert not list(temporary.iterdir())
 
 
-def test_the_servers_threads_may_sleep_while_the_readers_code_runs():
-    with guarded("The reader's code"), ThreadPoolExecutor(1) as pool:
-        pool.submit(time.sleep, 0).result()
+@contextmanager
+def learning(folder, **variables):
+    """Yields the process of `ostraka learn`, and its address."""
+    variables = {**os.environ, "BROWSER": "true", **variables}
+    options = {"cwd": folder, "env": variables, "stdout": subprocess.PIPE, "text": True, "process_group": 0}
+    with subprocess.Popen([*SERVE[:-1], "learn"], **options) as server:
+        try:
+            yield server, re.search(r"(http\S+)/", server.stdout.readline())[1]
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGINT)
 
 
 @pytest.fixture
 def url(tmp_path):
-    variables = {**os.environ, "BROWSER": "true"}
-    options = {"cwd": tmp_path, "env": variables, "stdout": subprocess.PIPE, "text": True, "process_group": 0}
-    with subprocess.Popen([*SERVE[:-1], "learn"], **options) as server:
-        try:
-            yield re.search(r"(http\S+)/", server.stdout.readline())[1]
-        finally:
-            os.killpg(server.pid, signal.SIGINT)
+    with learning(tmp_path) as (server, url):
+        yield url
     assert server.returncode == 0
 
 
 @pytest.mark.slow
 def test_a_reader_uses_a_lab_and_writes_raft(browser, url, tmp_path):
-    def await_lab(text):
-        browser.evaluate("document.querySelector('.lab iframe').scrollIntoView()")
-        until(lambda: text in (browser.evaluate(f"{FRAME}.document.body.innerText") or ""), f"the lab shows {text}")
-
-    def reload(text):
-        browser.open(url + LAST, ["Write Raft yourself"])
-        await_lab(text)
-        until(lambda: browser.evaluate(VERDICT), "the grader has ended")
-        return browser.evaluate(VERDICT)
-
+    reload = partial(open_last_lesson, browser, url)
     assert "A majority of four" not in browser.open(url, ["Leader election", "Questions"])
     assert "A majority of four" in browser.evaluate(
         "document.querySelector('summary').click(), document.body.innerText"
     )
     assert browser.evaluate("document.images[0].decode().then(() => document.images[0].naturalWidth)")
-    await_lab("Try it:")
+    await_lab(browser, "Try it:")
     browser.evaluate(f"""{FRAME}.document.querySelector('[aria-label="crash n1"]').click()""")
-    await_lab("Your action: crash n1")
+    await_lab(browser, "Your action: crash n1")
 
     file = tmp_path / "my_raft.py"
     assert not file.exists()
-    assert "no member has sent a message" in reload("Three members run your code")
-    file.write_text("breakpoint()\ninput()\nraise ValueError('after the prompts')")
-    assert "EOFError" in reload("after the prompts"), "the grader has no input, and does not wait for any"
+    report = reload("Three members run your code")
+    assert "It is now a new skeleton" in report and "no member has sent a message" in report
+    file.write_text("breakpoint()\ninput()")
+    assert "my_raft.py:2" in reload("there is no input")
     mine = "\ufeff# Łódź\r\ndef broken(:\r\n".encode()
     file.write_bytes(mine)
     assert "line 2" in reload("SyntaxError") and file.read_bytes() == mine

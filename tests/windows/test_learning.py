@@ -43,9 +43,9 @@ def test_the_course_shows_a_lesson_and_grades_a_file_from_notepad(launch, folder
     assert "§5.2" in lesson and 'href="/examples/raft_solution.py"' in lesson
     secret = url + re.search(r'"/(\w+)/grader"', lesson)[1]
     assert "is in an endless loop" in fetch(f"{secret}/raft/")
-    fetch(f"{secret}/grader/start")
-    wait_for(lambda: json.loads(fetch(f"{secret}/grader/progress"))["code"] == 1, lambda: course.output)
-    assert "is in an endless loop" in fetch(f"{secret}/grader/progress")
+    progress = f"{secret}/grader/progress?number=" + fetch(f"{secret}/grader/start")
+    wait_for(lambda: json.loads(fetch(progress))["passed"] is False, lambda: course.output)
+    assert "is in an endless loop" in fetch(progress)
     fetch(f"{secret}/grader/start")
     assert course.children()
     course.interrupt()

@@ -5,6 +5,7 @@ The exercises of `ostraka lab` replace Python functions. Compiled modules would 
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -25,6 +26,7 @@ def run(arguments: Sequence[str]) -> int:
         try:
             return child.wait()
         except KeyboardInterrupt:  # The child has got Ctrl-C too, and may have servers to stop.
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second one must not kill it meanwhile.
             with suppress(subprocess.TimeoutExpired):
                 return child.wait(STOP_TIMEOUT)
             raise

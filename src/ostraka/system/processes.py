@@ -68,6 +68,15 @@ if sys.platform != "win32":
         """Ask a child that was started with `OWN_GROUP` for an orderly stop."""
         child.send_signal(signal.SIGTERM)
 
+    def end_after_cpu_time(seconds: float) -> None:
+        """Let the system end this process after so much more CPU time. It replaces an earlier limit."""
+        signal.setitimer(signal.ITIMER_VIRTUAL, seconds)
+
+    def kill_group(child: Popen[bytes]) -> None:
+        """Kill a child that was started with `OWN_GROUP`, and the processes that it has started in that group."""
+        with suppress(ProcessLookupError, PermissionError):  # All have ended.
+            os.killpg(child.pid, signal.SIGKILL)
+
     def set_paused(child: Popen[bytes], is_paused: bool) -> None:
         """Suspend a child, or let it continue."""
         child.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
@@ -156,6 +165,12 @@ else:
     def ask_to_stop(child: Popen[bytes]) -> None:
         if not ctypes.WinDLL("kernel32").GenerateConsoleCtrlEvent(signal.CTRL_BREAK_EVENT, child.pid):
             child.kill()  # Only a console can pass the request.
+
+    def end_after_cpu_time(seconds: float) -> None:
+        """There is no such timer."""
+
+    def kill_group(child: Popen[bytes]) -> None:
+        child.kill()  # A group can't be killed as a whole.
 
     def set_paused(child: Popen[bytes], is_paused: bool) -> None:
         assert not is_paused, "see `needs_posix`"

@@ -6,22 +6,41 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
+from contextlib import nullcontext
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from ostraka.cli.__main__ import main
-from ostraka.labs.raft.grader import guard
+from ostraka.labs.raft.process import RaftProcess
 from tests.labs.raft.variants import FIRST_VOTE, MUTANTS, ROOT, SOLUTION, changed
 
 PAGE = (ROOT / "docs/start/write_raft.md").read_text()
 SKELETON = ROOT / "src/ostraka/labs/raft/skeleton.py"
 
 
+class ThisProcess:
+    """Takes the place of a `RaftProcess` and of its `Parent`, which saves a start. test_process.py has real ones."""
+
+    def __init__(self, said, printed, read_line):
+        self.say = said
+
+    def run(self, job):
+        return job(self)
+
+    def orderly_stop(self):
+        return nullcontext(time.sleep)
+
+    def close(self):
+        pass
+
+
 @pytest.fixture
 def lab(tmp_path, monkeypatch, capsys):
     """Run the command in an empty folder. Returns its exit code and its output."""
+    monkeypatch.setattr("ostraka.labs.raft.grader.report.RaftProcess", ThisProcess)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLUMNS", "120")
     monkeypatch.setattr(sys, "path", sys.path[:])
@@ -99,7 +118,6 @@ def test_the_lesson_shows_the_real_report(grade):
         "import logging; log = logging.Logger('raft'); log.addHandler(HANDLER); log.error('mark')",
         "breakpoint()",
         "import pdb; pdb.set_trace()",
-        "input('mark')",
     ],
 )
 def test_only_the_failed_run_prints_and_stops(grade, monkeypatch, code):
@@ -107,7 +125,6 @@ def test_only_the_failed_run_prints_and_stops(grade, monkeypatch, code):
     monkeypatch.setattr("sys.breakpointhook", lambda: print("mark"))
     monkeypatch.setattr("pdb.set_trace", lambda: __import__("pdb").Pdb.set_trace(None))
     monkeypatch.setattr("pdb.Pdb.set_trace", lambda debugger: print("mark"))
-    monkeypatch.setattr("builtins.input", print)
     handler = {"MAX_ENTRIES = 16": "MAX_ENTRIES = 16; HANDLER = __import__('logging').StreamHandler()"}
     _, output = grade(MUTANTS["votes twice"].changes | handler | {FIRST_VOTE: f"{FIRST_VOTE}; {code}"})
     before, replay = output.split("Replaying the failed run")
@@ -136,8 +153,6 @@ def test_a_helper_module_beside_the_file_is_found(lab):
     [
         ("self.log[7]", "raises IndexError", True),
         ("exit()", "raises SystemExit", True),
-        ("while self.role != 'leader': pass", "is in an endless loop", True),
-        ("while self.role != 'leader': __import__('time').sleep(0.1)", "must not wait", True),
         ("self.send(self.id, RequestVote(1, 0, 0))", "one of self.peers", True),
         ("self.send(self.peers[0], RequestVote(1, None, 0))", "declared types", True),
         ("self.send(self.peers[0], {'term': 1})", "make_engine", True),
@@ -149,9 +164,7 @@ def test_a_helper_module_beside_the_file_is_found(lab):
         ("self.log = []", "Entry(0) at index 0", False),
     ],
 )
-def test_wrong_code_in_a_handler_is_explained(grade, monkeypatch, code, explanation, names_the_line):
-    if "pass" in code:
-        monkeypatch.setattr(guard, "MAX_CPU_SECONDS", 0.2)
+def test_wrong_code_in_a_handler_is_explained(grade, code, explanation, names_the_line):
     exit_code, output = grade({FIRST_VOTE: f"{FIRST_VOTE}\n        {code}"})
     assert exit_code == 1 and explanation in " ".join(output.split())
     assert "contextlib" not in output
@@ -188,6 +201,7 @@ def test_the_simulator_runs_the_solution_as_the_lesson_says():
 @pytest.mark.slow
 @pytest.mark.real("the command's own processes")
 def test_the_solution_passes_all_stages_with_etcdctl(grade, monkeypatch):
+    monkeypatch.setattr("ostraka.labs.raft.grader.report.RaftProcess", RaftProcess)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     assert shutil.which("etcdctl")
     code, output = grade({})
@@ -198,7 +212,7 @@ def test_the_solution_passes_all_stages_with_etcdctl(grade, monkeypatch):
 @pytest.fixture
 def only_last_stage(monkeypatch, tmp_path):
     """Skip the simulated stages, on a machine without etcdctl."""
-    monkeypatch.setattr("ostraka.cli.commands.tools.raft_lab.STAGES", ())
+    monkeypatch.setattr("ostraka.labs.raft.grader.report.STAGES", ())
     monkeypatch.setattr(shutil, "which", lambda name: None)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 

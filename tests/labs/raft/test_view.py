@@ -1,8 +1,10 @@
 """The reader's Raft on the labs' page, in a real browser. `make test-wheels` runs this on installed wheels."""
 
+import re
 import subprocess
 from pathlib import Path
 from typing import NamedTuple
+from urllib.request import urlopen
 
 import pytest
 
@@ -147,11 +149,25 @@ def test_a_file_that_does_not_load_is_shown_and_its_helper_is_read_again(browser
         assert "my_raft.py:2" in text_of(browser, "failure")
 
 
-@pytest.mark.slow
-def test_an_endless_loop_ends_the_run_and_not_the_server(browser, show):
-    show(changed({"self.votes = {self.id}": "while True: pass"}), awaited="endless loop")
-    show(changed({}))
-    assert browser.evaluate("$('failure').hidden")
+def test_an_error_quotes_the_code_that_runs_and_an_outdated_tab_is_told_so(browser, view, show):
+    helper = view.file.with_name("my_reads.py")
+    helper.write_text("def count():\n    raise KeyError('as loaded')\n")
+    source = changed(
+        {"MAX_ENTRIES = 16": "MAX_ENTRIES = 16; import my_reads", "self.read_round += 1": "my_reads.count()"}
+    )
+    show(source)
+    for file in (view.file, helper):
+        file.write_text("# An edit.\n" * 3 + file.read_text())
+    go_to(browser, 4)
+    press(browser, "read at n1")
+    assert re.search(r"on_read\s+my_reads.count\(\)\s.*py:2, in count\s+raise KeyError", text_of(browser, "failure"))
+
+    view.file.write_text(source)  # Only the helper differs.
+    with urlopen(view.url) as second_tab:
+        second_tab.read()
+    go_to(browser, 3)
+    browser.evaluate("act('crash n1')")
+    assert "an earlier version of your file" in text_of(browser, "status")
 
 
 @pytest.mark.parametrize(

@@ -1,45 +1,35 @@
-"""Runs `ostraka lab raft --grade` in a process of its own, so that the labs stay usable meanwhile."""
+"""Grades the reader's file in the background, so that the labs stay usable meanwhile."""
 
 from __future__ import annotations
 
-import os
-import sys
 from pathlib import Path
-from subprocess import PIPE, STDOUT, Popen, TimeoutExpired
-from tempfile import TemporaryDirectory
-from threading import Lock
+from threading import Lock, Thread
 from typing import Final
 
 import msgspec
 
-from ostraka.system.processes import OWN_GROUP, child_options
+from ostraka.labs.raft.file import read_source
+from ostraka.labs.raft.grader.report import Grader, Task
 
-STOP_TIMEOUT: Final = 20.0  # Seconds in which the grader must stop its servers, and end.
-MAX_OUTPUT: Final = 50_000  # The last characters that are shown. The reader's code may print in a loop.
-
-# The `ostraka` command, for which the end of its input is a Ctrl-C. So it never outlives the course. A kill would leave
-# the servers of the last stage running.
-_LAUNCHER: Final = """\
-import _thread, io, signal, sys, threading
-from ostraka.cli.__main__ import main
-from ostraka.system.processes import wait_for_end_of_input
-
-def interrupt_at_end_of_input():
-    wait_for_end_of_input()
-    _thread.interrupt_main()
-
-signal.signal(signal.SIGINT, signal.default_int_handler)
-sys.stdin = io.StringIO()
-threading.Thread(target=interrupt_at_end_of_input, daemon=True).start()
-sys.exit(main())
-"""
+MAX_PRINTS: Final = 50_000  # The last characters of the reader's output that are shown. It may print in a loop.
 
 
 class Progress(msgspec.Struct):
-    """The state of the latest grading."""
+    """The state of one grading."""
 
-    output: str
-    code: int | None  # The grader's exit code; None: it still runs.
+    report: str = ""
+    prints: str = ""
+    passed: bool | None = None  # None: it still runs.
+
+    def add_report(self, text: str) -> None:
+        self.report = (self.report + _encodable(text)).lstrip("\n")
+
+    def add_prints(self, text: str) -> None:
+        self.prints = (self.prints + _encodable(text))[-MAX_PRINTS:]
+
+
+def _encodable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()
 
 
 class Grading:
@@ -48,40 +38,39 @@ class Grading:
     def __init__(self, file: Path) -> None:
         self._file: Final = file
         self._lock: Final = Lock()
-        self._grader: Popen[bytes] | None = None
-        self._folder: Final = TemporaryDirectory(prefix="ostraka-learn-", ignore_cleanup_errors=True)
-        self._output: Final = Path(self._folder.name, "output.txt")
+        self._grader: Grader | None = None
+        self._number = 0  # Of the grading that `_progress` belongs to.
+        self._progress = Progress()
 
-    def start(self) -> None:
-        """Grade the file as it is now. This ends an earlier grading."""
-        command = [sys.executable, "-P", "-u", "-c", _LAUNCHER, "lab", "raft", "--grade", str(self._file)]
-        options = child_options(command, {**os.environ, "PYTHONIOENCODING": "utf-8", "PYTHONBREAKPOINT": "0"})
+    def start(self, note: str = "") -> int:
+        """Grade the file as it is now. This ends an earlier grading. Returns the number for `progress`.
+
+        `note` begins the report. Raises ValueError if the file can't be read.
+        """
+        task = Task(self._file, read_source(self._file), has_terminal=False)
         with self._lock:
             self._stop()
-            with self._output.open("wb") as output:
-                self._grader = Popen(**options, **OWN_GROUP, stdin=PIPE, stdout=output, stderr=STDOUT)
+            progress = self._progress = Progress(note)
+            grader = self._grader = Grader(progress.add_report, progress.add_prints)
 
-    def progress(self) -> Progress:
-        """Raises ValueError before the first start."""
+            def grade() -> None:
+                progress.passed = grader.grade(task).has_passed
+
+            Thread(target=grade, daemon=True).start()
+            return self._number
+
+    def progress(self, number: str) -> Progress:
+        """Raises ValueError unless this is the latest grading."""
         with self._lock:
-            if self._grader is None:
-                raise ValueError("No grading has started. Reload the lesson.")
-            code = self._grader.poll()  # First, so that the output of a finished grader is complete.
-            output = self._output.read_text(encoding="utf-8", errors="replace")
-        return Progress(output[-MAX_OUTPUT:].lstrip("\n"), code)
+            if number != str(self._number):
+                raise ValueError("Another tab has started the grader again. Reload this lesson to grade here.")
+            return msgspec.structs.replace(self._progress)
 
     def close(self) -> None:
         with self._lock:
             self._stop()
-            self._folder.cleanup()
 
     def _stop(self) -> None:
-        if self._grader is None:
-            return
-        assert self._grader.stdin is not None
-        self._grader.stdin.close()
-        try:
-            self._grader.wait(STOP_TIMEOUT)
-        except TimeoutExpired:  # The reader's code catches KeyboardInterrupt, or waits for ever.
-            self._grader.kill()
-            self._grader.wait()
+        self._number += 1  # Nobody may see the end of its process as a mistake of the reader.
+        if self._grader is not None:
+            self._grader.close()

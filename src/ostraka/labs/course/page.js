@@ -14,12 +14,14 @@ async function grade(box) {
   };
   try {
     box.className = "running";
-    await ask("start");
+    const number = await ask("start"), prints = document.getElementById("prints");
     while (box.className === "running") {
       await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL));
-      const { output, code } = await ask("progress");
-      if (box.textContent !== output) box.textContent = output;  // Otherwise the reader's selection would be lost.
-      if (code !== null) box.className = code === 0 ? "passed" : "failed";
+      const progress = await ask(`progress?number=${number}`);
+      for (const [element, text] of [[box, progress.report], [prints, progress.prints]])
+        if (element.textContent !== text) element.textContent = text;  // Otherwise the reader's selection would be lost.
+      prints.hidden = !progress.prints;
+      if (progress.passed !== null) box.className = progress.passed ? "passed" : "failed";
     }
   } catch (error) {
     box.textContent = error.message;

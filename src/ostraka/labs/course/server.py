@@ -6,13 +6,18 @@ secret. This also protects a browser that does not tell `LocalServer` which site
 
 from __future__ import annotations
 
+import os
 import secrets
+from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from html import escape
 from pathlib import Path
-from threading import Lock
+from queue import Empty, SimpleQueue
+from threading import Lock, Thread
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
@@ -22,19 +27,39 @@ from ostraka.labs.course.grading import Grading
 from ostraka.labs.course.manual import LESSONS, Manual
 from ostraka.labs.lesson import Lab
 from ostraka.labs.page.document import html
-from ostraka.labs.raft.view import RaftServer, create_skeleton
+from ostraka.labs.page.server import ActionServer
+from ostraka.labs.raft.file import create_skeleton
+from ostraka.labs.raft.server import Viewer
+
+PORTS: Final = range(20_000, 30_000)  # Below those that a system gives to outgoing connections.
+POLL_INTERVAL: Final = 0.02  # Seconds between two looks of the serving thread for a job.
 
 
-class CourseServer(RaftServer):
-    """Serves the manual, all labs, and the reader's Raft in this file. It must serve in the main thread."""
+class CourseServer(ActionServer):
+    """Serves the manual, all labs, and the reader's Raft in this file."""
 
     def __init__(self, file: Path) -> None:
+        self.file: Final = file
         self.manual: Final = Manual(self._place_lab)
         self._secret: Final = secrets.token_hex(16)
         self._grading: Final = Grading(file)
+        self._viewer: Final = Viewer(file)
         self._lab_pages: Final[dict[str, bytes]] = {}
+        self._jobs: Final[SimpleQueue[tuple[Callable[[], bytes], Future[bytes]]]] = SimpleQueue()
         self._creating: Final = Lock()  # The grader and the lab ask at once, and neither may read half a file.
-        super().__init__(file)
+        self._has_had_file = os.path.exists(file)
+        self._note = ""  # For the next report of the grader.
+        super().__init__()
+
+    def server_bind(self) -> None:
+        """Take the port of this folder, so that open pages and bookmarks outlast a restart. If it is in use, any."""
+        host = self.server_address[0]
+        self.server_address = (host, PORTS[crc32(os.fsencode(self.file.absolute())) % len(PORTS)])
+        try:
+            super().server_bind()
+        except OSError:
+            self.server_address = (host, 0)
+            super().server_bind()
 
     def _place_lab(self, arguments: str) -> str:
         name, *options = arguments.split()
@@ -42,6 +67,7 @@ class CourseServer(RaftServer):
             caption = f"Your file is <code>{escape(str(self.file.absolute()))}</code>. Each reload grades it."
             caption += " For <code>breakpoint()</code>, run the grader in a terminal."
             content = f'<pre id="grader" data-address="/{self._secret}/grader"></pre>'
+            content += '<pre id="prints" tabindex="0" aria-label="Your code has printed" hidden></pre>'
         else:
             exercise = options[options.index("--break") + 1] if "--break" in options else ""
             caption = f"<code>ostraka lab {escape(arguments)}</code>"
@@ -56,21 +82,23 @@ class CourseServer(RaftServer):
         match rest:
             case [name, ""] if name in NAMES:
                 return self._lab_pages.get(name) or self.in_turn(partial(self._lab_page, name)), "text/html"
-            case [name, "act"] if name in (*NAMES, "raft"):
+            case [name, "act"] if name in NAMES:
                 return self.act(name, query)
             case ["raft", ""]:
                 self._create_file()
-                return self.page(), "text/html"
+                return self._viewer.page()
+            case ["raft", "act"]:
+                return self._viewer.act(query)
             case ["grader", "start"]:
                 self._create_file()
-                self._grading.start()
-                return b"{}", "application/json"
+                note, self._note = self._note, ""
+                return msgspec.json.encode(self._grading.start(note)), "application/json"
             case ["grader", "progress"]:
-                return msgspec.json.encode(self._grading.progress()), "application/json"
+                return msgspec.json.encode(self._grading.progress(query.get("number", ""))), "application/json"
         return None
 
     def lab(self, name: str) -> Lab:
-        return load(name) if name in NAMES else super().lab(name)
+        return load(name)
 
     def _lab_page(self, name: str) -> bytes:
         if name not in self._lab_pages:
@@ -82,13 +110,46 @@ class CourseServer(RaftServer):
         return self._lab_pages[name]
 
     def _create_file(self) -> None:
+        """Write the skeleton, but never in place of a file that the reader has had: its loss must be noticed."""
+        with self._creating:
+            if self._has_had_file:
+                return
+            try:
+                with suppress(FileExistsError):
+                    create_skeleton(self.file)
+                    self._note = f"There was no {self.file.name} in this folder. It is now a new skeleton.\n\n"
+            except OSError as error:
+                advice = "Run `ostraka learn` in another folder."
+                raise ValueError(f"Your file can't be created: {error}. {advice}") from error
+            self._has_had_file = True
+
+    # The labs run in the thread that serves, so that Ctrl-C ends one at once.
+
+    def in_turn(self, job: Callable[[], bytes]) -> bytes:
+        result: Future[bytes] = Future()
+        self._jobs.put((job, result))
+        return result.result()
+
+    def serve_forever(self, poll_interval: float = POLL_INTERVAL) -> None:
+        """Run the jobs. Another thread accepts the requests, so that one without a job never waits."""
+        accepting = Thread(target=super().serve_forever, args=(poll_interval,), daemon=True)
+        accepting.start()
         try:
-            with self._creating, suppress(FileExistsError):
-                create_skeleton(self.file)
-        except OSError as error:
-            raise ValueError(f"Your file can't be created: {error}. Run `ostraka learn` in another folder.") from error
+            while accepting.is_alive():
+                with suppress(Empty):
+                    _run_job(*self._jobs.get(timeout=poll_interval))  # On Windows, Ctrl-C ends no wait.
+        finally:
+            self.shutdown()
 
     def server_close(self) -> None:
         super().server_close()
         self._grading.close()
+        self._viewer.close()
         self.end_run()
+
+
+def _run_job(job: Callable[[], bytes], result: Future[bytes]) -> None:
+    try:
+        result.set_result(job())
+    except Exception as error:  # noqa: BLE001 [the thread of the request raises it]
+        result.set_exception(error)

@@ -115,7 +115,7 @@ async function fetchSteps(query) {
     if (!recorded) throw new Error("This page has no recording of these actions.");
     return [...steps.slice(0, query.step), recorded];
   }
-  const answer = await fetch(`act?${new URLSearchParams(query)}`).catch(() => null);
+  const answer = await fetch(`act?${new URLSearchParams({ ...query, version: lab.version })}`).catch(() => null);
   const command = location.pathname === "/" ? `ostraka lab ${lab.name} --view` : "ostraka learn";
   if (!answer) throw new Error(`The server does not answer. Run "${command}" again.`);
   if (answer.status === 404) throw new Error("The server was restarted. Reload this page.");  // The lab has a new address.

@@ -23,6 +23,16 @@ from ostraka.simulation.tools.view_server import LocalServer
 MAX_ACTIONS: Final = 50  # In one run.
 
 
+def parse_actions(query: dict[str, str]) -> tuple[int, list[str]]:
+    """The step and the actions of a request for `act`. Raises ValueError."""
+    step, actions = query.get("step", ""), query.get("actions", "").split(",")
+    if not step.isdecimal():
+        raise ValueError("the step must be a number")
+    if len(actions) > MAX_ACTIONS:
+        raise ValueError(f"a run can have at most {MAX_ACTIONS} actions: go back to an earlier step")
+    return int(step), actions
+
+
 class ActionServer(LocalServer):
     """Serves a page, and the results of its actions. A subclass provides the lab."""
 
@@ -50,13 +60,9 @@ class ActionServer(LocalServer):
 
     def act(self, name: str, query: dict[str, str]) -> tuple[bytes, str]:
         """Answer a request for `act` from the page of this lab."""
-        step, actions = query.get("step", ""), query.get("actions", "").split(",")
-        if not step.isdecimal():
-            raise ValueError("the step must be a number")
-        if len(actions) > MAX_ACTIONS:
-            raise ValueError(f"a run can have at most {MAX_ACTIONS} actions: go back to an earlier step")
+        step, actions = parse_actions(query)
         try:
-            steps = self.in_turn(partial(self._act, name, query.get("exercise", ""), int(step), actions))
+            steps = self.in_turn(partial(self._act, name, query.get("exercise", ""), step, actions))
         except (OstrakaError, OSError) as error:  # Real members can't start.
             raise ValueError(f"the lab could not continue: {error}") from error
         return steps, "application/json"

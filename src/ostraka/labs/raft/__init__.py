@@ -4,7 +4,8 @@
 - `member`    its base class
 - `replica`   makes an engine of it: tokens, forwarding and effects
 - `grader`    runs the stages, and explains a failure
-- `view`      shows a run on the labs' page, with the `picture` of its events
+- `view`      shows a run on the labs' page, with the `picture` of its events; `server` serves it
+- `process`   runs the `file` in a `worker` process, with a limit of real time
 """
 
 from ostraka.labs.raft.member import Entry, Message, RaftMember

@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 import shlex
-import sys
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
-from importlib.resources import files
 from pathlib import Path
-from queue import Empty, SimpleQueue
-from threading import Thread
 from typing import Any, Final
+
+import msgspec
 
 from ostraka.labs.actions import Action, possible_actions
 from ostraka.labs.lesson import Lab, Step, explained_at
 from ostraka.labs.page.document import fill
 from ostraka.labs.page.runs import LabRun, PageStep
-from ostraka.labs.page.server import ActionServer
-from ostraka.labs.raft.grader.grading import FailedRun, load
+from ostraka.labs.raft.grader.grading import FailedRun, load, loaded_version
+from ostraka.labs.raft.grader.guard import silenced, without_breakpoints
 from ostraka.labs.raft.grader.observed import Checks, ObservedCluster
 from ostraka.labs.raft.grader.rules import Mistake
 from ostraka.labs.raft.grader.stages import ALL_TIMERS, elect
 from ostraka.labs.raft.picture import Picture
+from ostraka.labs.raft.worker import Parent
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Instant, NodeId
 from ostraka.simulation.tools import trace
@@ -32,7 +30,6 @@ from ostraka.testing.directed_runs import MAX_WAIT, SETTINGS
 SEED: Final = 1
 SETTLING: Final = 20  # Virtual milliseconds in which the members learn of a new leader.
 WATCH_TIME: Final = 240  # Virtual milliseconds after an election or a request: a few heartbeats.
-POLL_INTERVAL: Final = 0.02  # Seconds between two looks of the main thread for a request.
 AT_FAILURE: Final = "the members and the last messages: the run has failed at this moment. Back shows earlier steps."
 RELOAD: Final = "Save your file and reload this page to run it again."
 
@@ -174,73 +171,44 @@ def _page(file: Path, introduction: str, steps: list[PageStep], has_server: bool
     )
 
 
-def create_skeleton(file: Path) -> None:
-    """Write the file with which the reader begins. Raises FileExistsError."""
-    with file.open("xb") as output:
-        output.write(files("ostraka.labs.raft").joinpath("skeleton.py").read_bytes())
+def mistake_page(file: Path, mistake: Mistake) -> str:
+    """The page of a file that does not load, or whose run does not end."""
+    return _page(file, RELOAD, [], has_server=True, failure=_violated(0, mistake))
 
 
-class RaftServer(ActionServer):
-    """Serves the reader's file. Each load of the page reads it again. It must serve in the main thread."""
+# The jobs of a `RaftProcess`.
 
-    def __init__(self, file: Path) -> None:
-        self.file: Final = file
-        self._engine: Consensus | None = None
-        self._own_modules: Final = set(sys.modules)
-        self._jobs: Final[SimpleQueue[tuple[Callable[[], bytes], Future[bytes]]]] = SimpleQueue()
-        super().__init__()
 
-    def lab(self, name: str) -> Lab:
-        if self._engine is None:
-            raise ValueError(f"Your file is not loaded. {RELOAD}")
-        return Lab("", "", frozenset(), partial(_play, self._engine))
-
-    def page(self) -> bytes:
-        return self.in_turn(self._reload)
-
-    def _reload(self) -> bytes:
-        self.end_run()
-        self._forget_helpers()
-        self._engine = None
+def first_page(file: Path, source: bytes, parent: Parent) -> str:
+    with without_breakpoints():
         try:
-            self._engine = load(self.file, self.file.read_bytes())
+            run = _start(file, source)
         except Mistake as mistake:
-            return _page(self.file, RELOAD, [], has_server=True, failure=_violated(0, mistake)).encode()
-        except OSError as error:
-            raise ValueError(f"Your file can't be read: {error}") from error
-        with closing(LabRun(self.lab(""))) as run:
-            return _page(self.file, f"Three members run your code. {RELOAD}", run.follow(), has_server=True).encode()
+            return mistake_page(file, mistake)
+        version = loaded_version()
+        with closing(run):
+            return _page(file, f"Three members run your code. {RELOAD}", run.follow(), has_server=True, version=version)
 
-    def _forget_helpers(self) -> None:
-        """Let the next import read the modules beside the reader's file again."""
-        folder = self.file.resolve().parent
-        for name in set(sys.modules) - self._own_modules:
-            path = Path(getattr(sys.modules[name], "__file__", None) or "").resolve()
-            top = folder / name.partition(".")[0]
-            if path == top.with_suffix(".py") or top in path.parents:
-                del sys.modules[name]
 
-    # The guard against endless loops needs signals. So the reader's code runs in the main thread.
+def steps_after(file: Path, source: bytes, version: str, step: int, actions: list[str], parent: Parent) -> bytes:
+    """Repeat the run of a page silently, and take its last action. Returns all steps.
 
-    def in_turn(self, job: Callable[[], bytes]) -> bytes:
-        result: Future[bytes] = Future()
-        self._jobs.put((job, result))
-        return result.result()
-
-    def serve_forever(self, poll_interval: float = POLL_INTERVAL) -> None:
-        """Run the jobs. Another thread accepts the requests, so that one without a job never waits."""
-        accepting = Thread(target=super().serve_forever, args=(poll_interval,), daemon=True)
-        accepting.start()
+    No run is kept, since several tabs may show different ones.
+    """
+    with silenced():
         try:
-            while accepting.is_alive():
-                with suppress(Empty):
-                    _run_job(*self._jobs.get(timeout=poll_interval))  # On Windows, Ctrl-C ends no wait.
-        finally:
-            self.shutdown()
+            run = _start(file, source)
+        except Mistake:
+            run = None
+        if run is None or version != loaded_version():
+            raise ValueError("This page shows an earlier version of your file. Reload it.")
+        run.follow(step)
+        for action in actions[:-1]:
+            run.act(action)
+    with closing(run), without_breakpoints():
+        run.act(actions[-1])
+    return msgspec.json.encode(run.steps)
 
 
-def _run_job(job: Callable[[], bytes], result: Future[bytes]) -> None:
-    try:
-        result.set_result(job())
-    except Exception as error:  # noqa: BLE001 [the thread of the request raises it]
-        result.set_exception(error)
+def _start(file: Path, source: bytes) -> LabRun:
+    return LabRun(Lab("", "", frozenset(), partial(_play, load(file, source))))

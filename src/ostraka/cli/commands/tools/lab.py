@@ -18,6 +18,7 @@ from rich.console import Console
 from ostraka import is_compiled
 from ostraka.cli import from_source
 from ostraka.cli.command_table import similar_names
+from ostraka.cli.interrupts import interrupted_once
 from ostraka.cli.paths import path_argument, path_text
 from ostraka.cli.printing import print_table
 from ostraka.cli.symbols import spell_missing_symbols
@@ -26,9 +27,10 @@ from ostraka.labs import NAMES, load
 from ostraka.labs.lesson import Lab, Step
 from ostraka.labs.page.document import html
 from ostraka.labs.page.runs import LabRun
-from ostraka.labs.page.server import ActionServer, LabServer
+from ostraka.labs.page.server import LabServer
 from ostraka.labs.printing import lines_of, table_of
 from ostraka.model.ids import SECOND
+from ostraka.simulation.tools.view_server import LocalServer
 from ostraka.system.pipes import is_closed_output
 
 WIDTH: Final = 100  # Maximum width of the text.
@@ -70,7 +72,7 @@ def lab(arguments: Sequence[str]) -> int:
         if options.view:
             _view(LabServer(options.lab, options.exercise or ""), options.open)
             return 0
-        with closing(LabRun(chosen, options.exercise or "")) as run:
+        with interrupted_once(), closing(LabRun(chosen, options.exercise or "")) as run:
             _print_run(options.lab, chosen, run, by_steps)
         if has_page:
             _write_page(html(options.lab, options.exercise or "", finished=run), options.html, options.open)
@@ -85,22 +87,24 @@ def lab(arguments: Sequence[str]) -> int:
 
 
 def _own_raft(options: argparse.Namespace) -> int:
-    from ostraka.cli.commands.tools.raft_lab import LESSON, grade, require_file, write_skeleton
-    from ostraka.labs.raft.view import RaftServer
+    from ostraka.cli.commands.tools.raft_lab import LESSON, grade, write_skeleton
+    from ostraka.labs.raft.file import read_source
+    from ostraka.labs.raft.server import RaftServer
 
     has_page = options.html is not None or options.open
     show_page = partial(_write_page, file=options.html, opens=options.open) if has_page else None
     try:
         if options.grade is not None:
-            return 0 if grade(options.grade, show_page) else 1
+            with interrupted_once():
+                return 0 if grade(options.grade, show_page) else 1
         if options.view:
-            require_file(options.file)
+            read_source(options.file)
             _view(RaftServer(options.file), options.open)
         elif options.new is not None:
             write_skeleton(options.new)
         else:
             print(f"{_OWN_RAFT_HELP}\n\n{LESSON}")
-    except (OstrakaError, OSError) as error:
+    except (OstrakaError, OSError, ValueError) as error:
         if is_closed_output(error):
             raise
         print(f"ostraka lab: {error}", file=sys.stderr)
@@ -213,8 +217,8 @@ def _print_step(console: Console, width: int, number: int, step: Step, lines: Se
     print("\n" + "\n".join(filter(None, (explained.paper, explained.function))))
 
 
-def _view(server: ActionServer, opens: bool) -> None:
-    with server, suppress(KeyboardInterrupt):
+def _view(server: LocalServer, opens: bool) -> None:
+    with interrupted_once(), server, suppress(KeyboardInterrupt):
         print(f"Open {server.url} in a browser on this machine. Ctrl-C ends the server.", flush=True)
         if opens:
             webbrowser.open(server.url)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import signal
 import sys
 import webbrowser
 from collections.abc import Sequence
@@ -14,9 +13,8 @@ from typing import Final
 
 from ostraka import is_compiled
 from ostraka.cli import from_source
+from ostraka.cli.interrupts import interrupted_once
 from ostraka.labs.course.server import CourseServer
-from ostraka.labs.raft.grader.guard import without_prompts
-from ostraka.system.processes import STOP_SIGNALS
 
 FILE: Final = Path("my_raft.py")
 
@@ -39,10 +37,7 @@ def learn(arguments: Sequence[str]) -> int:
     except OSError as error:
         print(f"ostraka learn: {error}", file=sys.stderr)
         return 1
-    for number in STOP_SIGNALS:  # Also a closed terminal must stop the real members of a lab.
-        signal.signal(number, signal.default_int_handler)
-    # A debugger in this terminal would stop all labs.
-    with server, without_prompts(), suppress(KeyboardInterrupt):
+    with interrupted_once(), server, suppress(KeyboardInterrupt):
         print(f"The course is at {server.url} for a browser on this machine. Ctrl-C ends it.", flush=True)
         Thread(target=webbrowser.open, args=(server.url,), daemon=True).start()  # It may wait until the browser ends.
         server.serve_forever()

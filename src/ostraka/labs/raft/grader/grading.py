@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
+import linecache
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib.machinery import ModuleSpec, SourceFileLoader
-from importlib.util import module_from_spec
+from importlib.util import decode_source, module_from_spec
 from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ostraka.labs.raft.grader.guard import guarded, silenced
+from ostraka.labs.raft.grader.guard import guarded, is_readers, silenced
 from ostraka.labs.raft.grader.observed import ObservedCluster
 from ostraka.labs.raft.grader.rules import Mistake, seconds
 from ostraka.labs.raft.grader.stages import Stage
@@ -20,6 +23,8 @@ from ostraka.model.engine import Consensus
 
 MODULE: Final = "graded_raft"  # The file's own name may be no module name, or that of another module.
 STORY_LINES: Final = 14
+
+_sources: Final[dict[str, bytes]] = {}  # The reader's file and its helper modules, as this process has loaded them.
 
 
 class FailedRun(NamedTuple):
@@ -34,7 +39,7 @@ class FailedRun(NamedTuple):
         lines = [f"{seconds(line.at):>9}  {line.text}" for line in self.cluster.story]
         return lines if len(lines) <= STORY_LINES else [f"{'':9}  ...", *lines[-STORY_LINES:]]
 
-    def table(self) -> list[list[str]]:
+    def table(self) -> list[str]:
         """The members at the end, after a row of headings."""
         rows = [["member", "role", "term", "voted_for", "leader_id", "commit_index", "log (index: term)"]]
         for n, state in self.cluster.states.items():
@@ -45,7 +50,8 @@ class FailedRun(NamedTuple):
                 parts.append(f"{first}-{rest[-1]}: {term}" if rest else f"{first}: {term}")
             cells = (role, state.term, state.voted_for, state.leader_id, state.commit, ", ".join(parts))
             rows.append([f"n{n}", *map(str, cells)])
-        return rows
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 def load(file: Path, source: bytes) -> Consensus:
@@ -55,12 +61,32 @@ def load(file: Path, source: bytes) -> Consensus:
     module.__file__ = str(file)
     if (folder := str(file.resolve().parent)) not in sys.path:
         sys.path.append(folder)  # For helper modules. It is last, so that a `random.py` there can't break the grader.
+    _keep(str(file), source)
+    known = set(sys.modules)
     with guarded(str(file)):
         exec(compile(source, file, "exec", dont_inherit=True), vars(module))
+    for name in set(sys.modules) - known:
+        path = getattr(sys.modules[name], "__file__", None)
+        if path and is_readers(path):
+            with suppress(OSError):
+                _keep(path, Path(path).read_bytes())
     engine = getattr(module, "ENGINE", None)
     if not isinstance(engine, Consensus) or engine.name != ENGINE_NAME:
         raise Mistake(f"{file} has no engine of this lab.", "It must end with ENGINE = make_engine(...).")
     return engine
+
+
+def _keep(path: str, source: bytes) -> None:
+    """Let errors quote the code that runs, also after the reader has edited its file."""
+    _sources[path] = source
+    with suppress(SyntaxError, UnicodeError):  # `compile` explains a wrong encoding.
+        lines = [f"{line}\n" for line in decode_source(source).split("\n")]
+        linecache.cache[path] = (len(source), None, lines, path)  # Without a time, it is never read again.
+
+
+def loaded_version() -> str:
+    """A checksum of all code of the reader that `load` has run."""
+    return hashlib.sha256(repr(sorted(_sources.items())).encode()).hexdigest()
 
 
 def first_failure(engine: Consensus, stage: Stage, first_seed: int = 0) -> FailedRun | None:

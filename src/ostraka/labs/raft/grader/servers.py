@@ -8,14 +8,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from http.client import HTTPException
 from itertools import count
 from pathlib import Path
 from typing import Final
 
-from ostraka.harness.cluster import SERVE, Cluster, ClusterFailed, MemberProcess, environment
+from ostraka.harness.cluster import CHECK_INTERVAL, SERVE, Cluster, ClusterFailed, MemberProcess, environment
 from ostraka.labs.raft.grader.rules import Mistake
 
 WRITES: Final = 3  # Acknowledged writes before the kill, and after it.
@@ -33,10 +33,11 @@ sys.exit(main())
 """
 
 
-def run_servers(module: str, source: bytes, helpers: Path) -> Iterator[str]:
+def run_servers(module: str, source: bytes, helpers: Path, sleep: Callable[[float], None]) -> Iterator[str]:
     """Yields what happens. Raises Mistake.
 
     `module`: the name under which this process has loaded the source. `helpers`: the folder of the reader's file.
+    `sleep`: called for each wait; an exception from it ends the stage.
     """
     folder = Path(tempfile.mkdtemp(prefix="ostraka-raft-"))
     (folder / f"{module}_source.py").write_bytes(source)
@@ -48,7 +49,7 @@ def run_servers(module: str, source: bytes, helpers: Path) -> Iterator[str]:
     launcher.write_text(_LAUNCHER.format(path=path), encoding="utf-8")
     command = (sys.executable, str(launcher), "serve")
     try:
-        with Cluster(folder, 3, consensus=f"{module}:ENGINE", command=command) as cluster:
+        with Cluster(folder, 3, consensus=f"{module}:ENGINE", command=command, sleep=sleep) as cluster:
             cluster.start()
             yield from _write_through_a_kill(cluster)
     except ClusterFailed as error:
@@ -67,21 +68,16 @@ def _write_through_a_kill(cluster: Cluster) -> Iterator[str]:
     numbers = count(1)
     acknowledged: set[str] = set()
 
-    def call(nodes: list[MemberProcess], *arguments: str) -> subprocess.Popen[str]:
-        command = [*client, *arguments, "--endpoints", ",".join(node.endpoint for node in nodes)]
-        variables = {name: value for name, value in environment().items() if not name.startswith("ETCDCTL_")}
-        return subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    def call(nodes: list[MemberProcess], *arguments: str, victim: MemberProcess | None = None) -> tuple[int, str]:
+        return _call(cluster, [*client, *arguments, "--endpoints", ",".join(node.endpoint for node in nodes)], victim)
 
     def write(nodes: list[MemberProcess], victim: MemberProcess | None = None) -> None:
         target, deadline = len(acknowledged) + WRITES, time.monotonic() + TIMEOUT
         while len(acknowledged) < target:
             value = f"value-{next(numbers)}"
-            put = call(nodes, "put", f"lesson/{value}", value)
-            if victim is not None:
-                victim.kill()
-            output, _ = put.communicate()
+            code, output = call(nodes, "put", f"lesson/{value}", value, victim=victim)
             cluster.check(nodes)
-            if put.returncode == 0:
+            if code == 0:
                 acknowledged.add(value)
             elif time.monotonic() > deadline:
                 raise ClusterFailed(f"Writes still fail after {TIMEOUT:.0f} s: {output.strip()}")
@@ -96,14 +92,31 @@ def _write_through_a_kill(cluster: Cluster) -> Iterator[str]:
     for node in cluster.nodes:
         deadline = time.monotonic() + TIMEOUT
         while True:
-            get = call([node], "get", "lesson/", "--prefix", "--print-value-only")
-            output, _ = get.communicate()
+            code, output = call([node], "get", "lesson/", "--prefix", "--print-value-only")
             cluster.check()
-            if get.returncode == 0 or time.monotonic() > deadline:
+            if code == 0 or time.monotonic() > deadline:
                 break
         if missing := acknowledged - set(output.split()):
             raise ClusterFailed(f"A read at {node.name} lacks {', '.join(sorted(missing))}. It returns: {output}")
     yield f"A read at each server returns all {len(acknowledged)} values."
+
+
+def _call(cluster: Cluster, command: list[str], victim: MemberProcess | None) -> tuple[int, str]:
+    """Run a client, and kill the victim as it begins. Returns the client's exit code and output."""
+    variables = {name: value for name, value in environment().items() if not name.startswith("ETCDCTL_")}
+    with subprocess.Popen(
+        command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as client:
+        try:
+            if victim is not None:
+                victim.kill()
+            while True:
+                cluster.sleep(0)
+                with suppress(subprocess.TimeoutExpired):
+                    output, _ = client.communicate(timeout=CHECK_INTERVAL)
+                    return client.returncode, output
+        finally:
+            client.kill()
 
 
 def _leader(cluster: Cluster) -> MemberProcess:
@@ -114,5 +127,5 @@ def _leader(cluster: Cluster) -> MemberProcess:
             with suppress(OSError, HTTPException):
                 if "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]:
                     return node
-        time.sleep(0.1)
+        cluster.sleep(0.1)
     raise ClusterFailed(f"No server leads after {TIMEOUT:.0f} s.")

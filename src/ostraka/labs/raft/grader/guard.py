@@ -24,7 +24,7 @@ NO_WAITING: Final = (
     "A handler must not wait. Nothing arrives and no time passes until it returns. Keep what you need in an attribute, "
     "and continue in the handler of the reply."
 )
-_LIBRARIES: Final = (str(Path(__file__).parents[3]), *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
+_LIBRARIES: Final = (Path(__file__).parents[3], Path(traceback.__file__).parent, Path(sysconfig.get_path("purelib")))
 
 withheld: Final[deque[str]] = deque(maxlen=200)
 """The last output of the current step, if it is silenced. A step that never returns can't be replayed."""

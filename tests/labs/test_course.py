@@ -171,10 +171,14 @@ def test_a_rule_that_one_lab_has_removed_is_not_missing_in_another(course):
 
 
 def test_a_restart_keeps_the_port_and_a_second_course_gets_another(tmp_path):
-    with serving(tmp_path / "my_raft.py") as first, CourseServer(first.file) as second:
-        assert get(first, "/")[0] == 200 and second.server_port != first.server_port
-    with CourseServer(first.file) as restarted:
-        assert restarted.url == first.url
+    def keeps_port(file):
+        with serving(file) as first, CourseServer(file) as second:
+            assert get(first, "/")[0] == 200 and second.server_port != first.server_port
+        with CourseServer(file) as restarted:
+            return restarted.url == first.url
+
+    # A server of another test may have the port of one folder.
+    assert any(keeps_port(tmp_path / folder / "my_raft.py") for folder in "abc")
 
 
 def test_a_tab_is_not_shown_the_grading_of_another(tmp_path):

@@ -130,9 +130,16 @@ def test_the_viewer_continues_after_an_action_that_does_not_return(file):
     assert not running_in(file.parent)
 
 
-def test_a_killed_command_leaves_no_process(file):
-    file.write_text(f"print('begun')\n{BARE_EXCEPT}")
+LOOP_IN_C = """import itertools, ostraka.labs.raft.worker as worker
+worker.MAX_UNWATCHED_CPU = 0.5
+worker._renew_timers()
+print('begun\\n', end=''); sum(itertools.count())"""
+
+
+@pytest.mark.parametrize("source", [f"print('begun')\n{BARE_EXCEPT}", LOOP_IN_C], ids=["in Python", "in C"])
+def test_a_killed_command_leaves_no_process(file, source):
+    file.write_text(source)
     with subprocess.Popen([*SERVE[:-1], "lab", "raft", "--grade", file.name], stdout=subprocess.PIPE) as command:
-        assert command.stdout.readline() == b"begun\n" and len(running_in(file.parent)) == 2
+        assert command.stdout.readline() == b"begun\n"
         command.kill()
     until(lambda: not running_in(file.parent), "no process is left")

@@ -67,7 +67,8 @@ class Reader:
 
     def await_lab(self):
         script = f"{self._frame}.scrollIntoView(), {self._frame}.style.height"
-        until(lambda: self.browser.evaluate(script) and self.see("steps.length"), "the lab is shown")
+        until(lambda: self.browser.evaluate(script), "the lab has reported its height")
+        until(lambda: self.see("steps.length"), "the lab shows its steps")
 
     def see(self, script):
         """The value of an expression in the lab's frame."""
@@ -181,35 +182,6 @@ def test_a_transfer_shows_only_true_sums_and_its_coordinator_only_crashes(reader
     assert set(sums) == {"100", None}
 
 
-def test_on_a_phone_a_scroll_does_nothing_and_a_tap_shows_its_result(reader):
-    reader.open(ELECTION, "election", step=6, screen=PHONE)
-    leader = reader.point_at(".member.leader .body")
-    top = reader.browser.evaluate("scrollY")
-    reader.touch(leader, *[{**leader, "y": leader["y"] - distance} for distance in (30, 60, 90, 90, 90)])
-    until(lambda: reader.browser.evaluate("scrollY") > top, "the page has scrolled")
-    assert reader.see(f"[request, ...{ACTIONS}]") == [None]
-
-    reader.open(ELECTION, "election", step=6, screen=PHONE)  # A tap would only stop the scrolling.
-    reader.touch(reader.point_at(".member.leader .body"))
-    reader.wait_for(ACTIONS, ["crash n3"])
-    reader.touch(reader.point_at(button("write at n1")))
-    reader.wait_for(ACTIONS, ["crash n3", "write at n1"])
-    assert reader.rectangle("#text")["top"] >= 0 and reader.rectangle("#stage")["bottom"] <= PHONE["height"] + 1
-
-
-@pytest.mark.parametrize(
-    ("lesson", "lab"), [(CONSENSUS, "safety"), (CONSISTENCY, "consistency"), (TRANSACTIONS, "transactions")]
-)
-def test_on_a_phone_the_labels_are_legible_and_on_the_stage(reader, lesson, lab):
-    reader.open(lesson, lab, screen=PHONE)
-    labels = reader.see("""steps.flatMap((_, k) => (showStep(k), [...document.querySelectorAll(".pill text")].map(
-      text => [parseFloat(getComputedStyle(text).fontSize) * text.getScreenCTM().a,
-               text.getBoundingClientRect().toJSON()])))""")
-    assert labels and all(
-        size >= 10.5 and 0 <= place["left"] < place["right"] <= PHONE["width"] for size, place in labels
-    )
-
-
 @pytest.mark.parametrize(
     ("first", "second"),
     [(button("crash n1"), button("crash n2")), (".member .body", ".member .body")],
@@ -277,3 +249,32 @@ def test_no_table_of_rules_scrolls_sideways_on_a_laptop(browser, course):
         until(lambda: browser.evaluate("document.readyState === 'complete'"), "the page has loaded")
         widths = "[...document.querySelectorAll('html, .scroll')].map(box => box.scrollWidth - box.clientWidth)"
         assert not any(browser.evaluate(widths)), page
+
+
+def test_on_a_phone_a_scroll_does_nothing_and_a_tap_shows_its_result(reader):
+    reader.open(ELECTION, "election", step=6, screen=PHONE)
+    leader = reader.point_at(".member.leader .body")
+    top = reader.browser.evaluate("scrollY")
+    reader.touch(leader, *[{**leader, "y": leader["y"] - distance} for distance in (30, 60, 90, 90, 90)])
+    until(lambda: reader.browser.evaluate("scrollY") > top, "the page has scrolled")
+    assert reader.see(f"[request, ...{ACTIONS}]") == [None]
+
+    reader.open(ELECTION, "election", step=6, screen=PHONE)  # A tap would only stop the scrolling.
+    reader.touch(reader.point_at(".member.leader .body"))
+    reader.wait_for(ACTIONS, ["crash n3"])
+    reader.touch(reader.point_at(button("write at n1")))
+    reader.wait_for(ACTIONS, ["crash n3", "write at n1"])
+    assert reader.rectangle("#text")["top"] >= 0 and reader.rectangle("#stage")["bottom"] <= PHONE["height"] + 1
+
+
+@pytest.mark.parametrize(
+    ("lesson", "lab"), [(CONSENSUS, "safety"), (CONSISTENCY, "consistency"), (TRANSACTIONS, "transactions")]
+)
+def test_on_a_phone_the_labels_are_legible_and_on_the_stage(reader, lesson, lab):
+    reader.open(lesson, lab, screen=PHONE)
+    labels = reader.see("""steps.flatMap((_, k) => (showStep(k), [...document.querySelectorAll(".pill text")].map(
+      text => [parseFloat(getComputedStyle(text).fontSize) * text.getScreenCTM().a,
+               text.getBoundingClientRect().toJSON()])))""")
+    assert labels and all(
+        size >= 10.5 and 0 <= place["left"] < place["right"] <= PHONE["width"] for size, place in labels
+    )

@@ -1,6 +1,7 @@
 // Fits the frames of the labs to their pages, and shows the grader's output as it grows.
 const POLL_INTERVAL = 500;  // Milliseconds.
 
+// A frame reports its height only once. So this script stands in the head, before each frame.
 addEventListener("message", ({ source, data }) => {
   for (const frame of document.querySelectorAll(".lab iframe"))
     if (frame.contentWindow === source) frame.style.height = `${data.labHeight + 2}px`;
@@ -28,4 +29,4 @@ async function grade(box) {
     box.className = "failed";
   }
 }
-document.querySelectorAll("pre#grader").forEach(grade);
+addEventListener("DOMContentLoaded", () => document.querySelectorAll("pre#grader").forEach(grade));

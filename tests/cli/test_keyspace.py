@@ -83,7 +83,8 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
     monkeypatch.setattr("ostraka.admin.backup.keyspaces.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.admin.backup.keyspaces.newest_pairs", pairs)
     assert run("keyspace", "create", "large", "--sharded")[0] == 0
-    code, shown = run("keyspace", "restore", "large", "backup")
+    (backup := tmp_path / "backup").touch()
+    code, shown = run("keyspace", "restore", "large", str(backup))
     assert "request is too large" in shown and "2 keys of the backup were written before" in shown
     assert (code, run("ls", "--keyspace", "large")) == (3, (0, "a\nb\n"))
 
@@ -168,7 +169,9 @@ def test_a_split_key_has_a_limited_length(run: Run) -> None:
         assert run("keyspace", *words.split(), key)[0] == 0
 
 
-def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_of_two_restores_into_one_keyspace_only_one_writes(
+    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def pairs(file: object) -> Iterator[etcd.KeyValue]:
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0
         yield etcd.KeyValue(key=b"a")
@@ -178,7 +181,8 @@ def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch
     monkeypatch.setattr("ostraka.admin.backup.keyspaces.summary", lambda file: Summary(0, 1, 0, 0))
     monkeypatch.setattr("ostraka.admin.backup.keyspaces.newest_pairs", pairs)
     assert run("keyspace", "create", "twice", "--sharded")[0] == 0
-    code, shown = run("keyspace", "restore", "twice", "backup")
+    (backup := tmp_path / "backup").touch()
+    code, shown = run("keyspace", "restore", "twice", str(backup))
     assert code == 1 and "has keys already" in shown
     assert run("ls", "--keyspace", "twice") == (0, "other\n")
 

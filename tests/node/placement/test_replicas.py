@@ -1,9 +1,12 @@
 """The life of placed replicas on five members: they are added, removed, and added again."""
 
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from ostraka.consensus.multipaxos.messages import Canvass
 from ostraka.database import commands as c
 from ostraka.errors import MembersChanged, Overloaded
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
@@ -66,6 +69,12 @@ def is_of_group(frame):
     return getattr(frame, "group", None) == GROUP
 
 
+def is_canvass(frame):
+    with suppress(msgspec.ValidationError):
+        return isinstance(msgspec.msgpack.decode(frame.message, type=Canvass), Canvass)
+    return False
+
+
 @pytest.fixture
 def by_hand(monkeypatch):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
@@ -96,7 +105,8 @@ def test_a_replica_that_comes_back_gives_no_vote_to_a_stale_one(cluster, by_hand
 
     def is_lost(sender, to, frame):
         if is_of_group(frame) and {sender, to} == {1, 2}:
-            asked.append(sender)
+            if sender == 1 or not is_canvass(frame):  # The empty replica may ask, too. It must never answer.
+                asked.append(sender)
             return False
         return 1 in (sender, to) or (is_of_group(frame) and 2 in (sender, to))
 
@@ -191,11 +201,12 @@ def test_a_group_without_a_quorum_keeps_no_old_segments_of_the_log(consensus, by
 
 def test_only_the_catalog_creates_a_replica(by_hand):
     cluster, arrived = Five().place(1, 2, 3), []
-    cluster.frames.lose = lambda sender, to, frame: to == 4 and not is_of_group(frame)
+    target = 5 if cluster.planner is cluster.nodes[4] else 4  # The planner must go on hearing the others.
+    cluster.frames.lose = lambda sender, to, frame: to == target and not is_of_group(frame)
     cluster.frames.observe = lambda sender, to, frame: is_of_group(frame) and arrived.append(to)
-    cluster.begin(1, 2, 4)
+    cluster.begin(1, 2, target)
     cluster.wait(3)
-    assert 4 in arrived and 4 not in cluster.holders()
+    assert target in arrived and target not in cluster.holders()
     cluster.frames.heal()
     cluster.settle()
 

@@ -275,14 +275,15 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
 
 def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     page = (Path(__file__).parents[3] / "docs/use/buckets.md").read_text()
-    for name, kind in (("cart", "set"), ("hits2", "counter"), ("titles2", "register"), ("users2", "map")):
+    for name, kind in (("hits2", "counter"), ("titles2", "register"), ("users2", "map")):
         assert run(cluster, f"create {name} --type {kind}") == 0
-    [example, session] = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
+    [creation, example, session] = re.findall(r"```python\n(.+?)```", page, re.DOTALL)
     for name in ("hits", "titles", "users"):
         example = example.replace(f'"{name}"', f'"{name}2"')
     capsys.readouterr()
     with Client(cluster.endpoints) as client:
         names = {"client": client, "BucketSession": BucketSession}
+        exec(creation, names)
         exec(example.replace("127.0.0.1:2379", cluster.endpoints[0]), names)
         assert capsys.readouterr().out == "{b'tags': frozenset({b'new'}), b'visits': 1}\n"
         exec(session, {**names, "client": client})

@@ -132,6 +132,11 @@ def test_an_exception_is_the_headline_with_its_line_and_stays_text(browser, show
     assert browser.evaluate("document.images.length") == 0
 
 
+def test_an_exception_whose_text_is_no_unicode_is_shown_with_escapes(browser, show):
+    show(changed({"self.votes.add(sender)": "raise ValueError(chr(0xDC80))"}))
+    assert text_of(browser, "failure").splitlines()[0].endswith(r"raises ValueError: \udc80")
+
+
 def test_an_exception_after_an_action_is_shown_until_the_reader_goes_back(browser, show):
     show(changed({"self.read_round += 1": "self.read_round += None"}))
     go_to(browser, 4)

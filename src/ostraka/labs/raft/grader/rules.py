@@ -26,7 +26,7 @@ class Mistake(Exception):
 
     def __init__(self, what: str, rule: str, paper: str = "") -> None:
         super().__init__(what)
-        self.what: Final = what
+        self.what: Final = what.encode(errors="backslashreplace").decode()  # The reader's text may have surrogates.
         self.rule: Final = rule
         self.paper: Final = paper and f"Raft, {paper}"
 

@@ -7,7 +7,7 @@ from tests.virtual.cluster import virtual_cluster
 pytestmark = pytest.mark.medium
 
 
-def test_the_claim_of_one_member_is_shown_with_exit_code_1(tmp_path):
+def test_an_unconfirmed_list_ends_with_exit_code_1_and_the_reason(tmp_path):
     with virtual_cluster(tmp_path, seed=1) as cluster:
         keys = f"--cluster-keys={tmp_path}/keys/cluster.pub"
         members = [cluster.add("--consensus=pbft", keys) for _ in range(4)]
@@ -19,4 +19,8 @@ def test_the_claim_of_one_member_is_shown_with_exit_code_1(tmp_path):
         cluster.start()
         assert "f + 1 members confirm" in cluster.run("members", keys)
         shown = cluster.run("members", f"--cluster-keys={tmp_path}/foreign/cluster.pub", code=1)
-        assert "the claim of one member" in shown and members[0].peer_url in shown
+        assert (
+            "the claim of one member" in shown
+            and "no valid signature" in shown
+            and "f + 1 members confirm" not in shown
+        )

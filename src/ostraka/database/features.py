@@ -141,6 +141,7 @@ class Feature(Enum):
     LEASE_CLOCK = VERSION_17, "TTLs that count a directory's downtime", "each member has its own timers for leases"
 
     BOOT_CLOCK = VERSION_18, "TTLs that measure downtime by the boot clock", "each member has its own timers for leases"
+    FENCED_READS = VERSION_18, "fences that also stop reads"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

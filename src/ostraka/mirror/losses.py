@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.database.commands.versions import VERSION_18
+from ostraka.database.features import Feature
 from ostraka.errors import Refused
 from ostraka.mirror.copier import EXPOSED_USERS, Copier
 
@@ -46,10 +46,10 @@ class Losses:
                 f"warning: only the source accepts requests of over {self._max_request_bytes} bytes: if clients send "
                 "any, raise the mirror's --max-request-bytes"
             )
-        if not await source.is_etcd() and (await source.read_status()).command_version < VERSION_18:
+        if not await source.is_etcd() and not Feature.FENCED_READS.is_in((await source.read_status()).command_version):
             self._found_at_start.append(
-                f"the source has a command version below {VERSION_18}, so it may serve stale reads until `ostraka "
-                "mirror finish`: upgrade all its nodes"
+                f"the source has a command version below {Feature.FENCED_READS.version}, so it may serve stale reads "
+                "until `ostraka mirror finish`: upgrade all its nodes"
             )
         if await self._copier.exposes_users():
             self._found_at_start.append(f"{EXPOSED_USERS}: upgrade it, or let only trusted clients reach it")

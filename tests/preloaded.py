@@ -35,7 +35,7 @@ MODULES = (
     "ostraka.consensus.pbft",
     "ostraka.consensus.raft",
     "ostraka.server.auth.signed_calls",
-    "ostraka.server.process.membership.discovery",
+    "ostraka.server.joining.discovery",
     "ostraka.transport.certificates.certificate_flaws",
     "ostraka.transport.certificates.pem",
     "encodings.idna",

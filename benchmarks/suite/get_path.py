@@ -17,7 +17,7 @@ from benchmarks.harness.options import new_parser
 from benchmarks.suite.http2 import block
 from ostraka.api import etcd
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process.main import tune_garbage_collector
 from ostraka.server.process.server import Server
 from ostraka.transport.http2 import PREFACE

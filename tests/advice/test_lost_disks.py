@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ostraka.api import etcd
-from ostraka.server.process.membership.bootstrap import JOIN_TIMEOUT
+from ostraka.server.joining.bootstrap import JOIN_TIMEOUT
 from tests.advice.data import check_data
 from tests.deploy.manual import PAGES, commands_of
 from tests.seeds import long_search

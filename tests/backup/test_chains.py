@@ -25,7 +25,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.database.commands import Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Series
 from ostraka.errors import Corruption, Refused
 from ostraka.model.ids import SECOND
-from ostraka.server.process.config import BackupSettings
+from ostraka.server.basics.config import BackupSettings
 from tests.backup.chain_saver import ChainSaver, file_of
 from tests.backup.saver import Cluster, Saver, save_zeros, usage
 from tests.database.dict_table import DictTable

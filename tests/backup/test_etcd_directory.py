@@ -15,8 +15,8 @@ from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.errors import WrongIdentity
-from ostraka.server.process.membership.adoption import adopt_etcd_data
-from ostraka.server.process.membership.bootstrap import must_join
+from ostraka.server.joining.adoption import adopt_etcd_data
+from ostraka.server.joining.bootstrap import must_join
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from tests.backup.etcd_tools import ETCD, cluster, restore_flags, restores, tool

@@ -34,7 +34,7 @@ from ostraka.database.commands import (
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import StorageError
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles, choose_log_directory, log_directory

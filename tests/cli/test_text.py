@@ -21,8 +21,8 @@ from ostraka.client.environment import defaults
 from ostraka.errors import ConfigurationError, Refused
 from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.server.auth import jwt_tokens
-from ostraka.server.process import logs
-from ostraka.server.process.membership import members_file
+from ostraka.server.basics import logs
+from ostraka.server.joining import members_file
 from ostraka.simulation.tools.shrink import from_file
 from ostraka.transport import keys
 from ostraka.transport.certificates import pem

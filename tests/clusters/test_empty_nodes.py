@@ -12,8 +12,8 @@ from ostraka.admin import Catalog
 from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.server.process.membership import backup_search
-from ostraka.server.waiting.rule import Search
+from ostraka.server.joining import backup_search
+from ostraka.server.joining.waiting.rule import Search
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, client_at, init, run

@@ -29,7 +29,7 @@ from ostraka.dashboard.files import make_page
 from ostraka.harness.cluster import Cluster, free_ports
 from ostraka.recipes import Queue, Registry
 from ostraka.recipes.saga_records import Progress
-from ostraka.server.monitoring.records import Records, Report
+from ostraka.server.basics.records import Records, Report
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
 from tests.process.conftest import COMMAND, STEADY

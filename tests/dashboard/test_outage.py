@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.cli.serve.command import configure
 from ostraka.harness.cluster import SERVE
-from ostraka.server.process.membership import members_file
+from ostraka.server.joining import members_file
 from tests.process.recorder import until
 from tests.process.security.secured import ADMIN, Nodes, address, init, run
 

@@ -111,7 +111,7 @@ OTHER_BYTES = {
     "database/execution/byzantine.py": {b"raise", b"compact"},
     "database/state.py": {b"compacted"},
     "node/snapshots/state_location.py": {b"d", b"g"},  # The prefixes of whole tables.
-    "server/backup/restore.py": {b"key"},
+    "server/joining/restore.py": {b"key"},
     "sharding/groups/shard.py": {b"a"},
 }
 

@@ -18,7 +18,7 @@ from ostraka.client.address import parse_address
 from ostraka.embed.directory.clients import directories
 from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError
-from ostraka.server.process.config import DAY
+from ostraka.server.basics.config import DAY
 from ostraka.server.process.shared_directory import is_locked
 from ostraka.storage.disk import LOCK
 from tests.embed.addresses import free_addresses

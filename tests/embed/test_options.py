@@ -9,7 +9,7 @@ from ostraka import Node
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.server.process.config import BackupSettings, Retention
+from ostraka.server.basics.config import BackupSettings, Retention
 
 WEEK = 604_800
 YEAR = 365 * 86_400

@@ -9,7 +9,7 @@ from ostraka.database import commands as c
 from ostraka.database.error_messages import COMPACTED
 from ostraka.database.mirror import actions as a
 from ostraka.database.mirror.steps import STILL_LOADING
-from ostraka.server.rpc.router import Pipeline
+from ostraka.server.rpc.pipeline import Pipeline
 from tests.mirror.local_mirror import created
 from tests.server.placed_keyspace import RANGE
 from tests.virtual.calls import Port

@@ -6,7 +6,7 @@ import random
 
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.assembly.platform import Platform
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.table.backing import Pinned
 from ostraka.storage.table.memory_store import MemoryStore

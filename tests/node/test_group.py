@@ -23,7 +23,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request, SnapshotMeta
 from ostraka.node.snapshots.state_location import APPLIED, Descriptor
 from ostraka.node.snapshots.transfer import HeldSnapshot
-from ostraka.server.process.config import MAX_REQUEST_BYTES
+from ostraka.server.basics.config import MAX_REQUEST_BYTES
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport.peers import wire

@@ -13,7 +13,7 @@ from ostraka.cli.serve.join import join
 from ostraka.cli.serve.settings import read_settings
 from ostraka.harness.cluster import free_ports
 from ostraka.server.data_nodes import forwarding
-from ostraka.server.process.membership import bootstrap
+from ostraka.server.joining import bootstrap
 from ostraka.server.process.server import Server
 
 from .ports import TEST_TIMEOUT

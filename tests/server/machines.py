@@ -9,8 +9,8 @@ from ostraka.client import AsyncClient
 from ostraka.database import commands as c
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process.membership import bootstrap
-from ostraka.server.process.membership.discovery import discover
+from ostraka.server.joining import bootstrap
+from ostraka.server.joining.discovery import discover
 from ostraka.server.process.server import Server, hello_of
 from ostraka.transport.keys import make_keys
 from tests.timeouts import WHILE_STARTING

@@ -10,12 +10,12 @@ from contextlib import asynccontextmanager
 
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
+from ostraka.server.basics.loop_clock import LoopClock
 from ostraka.server.connections.http import Http1Server, HttpPages
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import bind
-from ostraka.server.process.counters import Activity, Traffic
-from ostraka.server.process.loop_clock import LoopClock
+from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.transport.http2.client import ClientConnection, Outcome
 from ostraka.transport.tls import Credentials

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ostraka.database.commands import ListMembers
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process.server import Server
 from tests import preloaded
 from tests.virtual.loopback import run_in

@@ -23,10 +23,10 @@ from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import AsyncClient
 from ostraka.harness.cluster import Cluster
 from ostraka.node import group
-from ostraka.server.kv import default
-from ostraka.server.monitoring import records
+from ostraka.server.basics import records
 from ostraka.server.process import main as program
 from ostraka.server.process import platform
+from ostraka.server.services.kv import default
 from ostraka.transport.http2 import header_cache
 
 CACHE_BYTES = 256 << 10

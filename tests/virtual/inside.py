@@ -30,8 +30,8 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Request
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.server.assembly.node import ServerNode
+from ostraka.server.basics import identity
 from ostraka.server.process import server
-from ostraka.server.process.membership import identity
 from ostraka.server.services.cluster import joining
 from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.virtual.cluster import Node, virtual_cluster

@@ -4,7 +4,7 @@ A mapping is only a hint. The client reads each key that the reply lacks as usua
 server has ignored the hint, as etcd does, or has left out a key.
 
 Follows:  `MappedKeys` in api/protocols/keyspaces.proto; FoundationDB's `getMappedRange`.
-Evidence: tests/server/kv/test_mapped_ranges.py, tests/client/collections/test_lookup_requests.py.
+Evidence: tests/server/services/kv/test_mapped_ranges.py, tests/client/collections/test_lookup_requests.py.
 """
 
 from __future__ import annotations

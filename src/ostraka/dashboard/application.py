@@ -29,11 +29,11 @@ from ostraka.client.connections.tls import Tls
 from ostraka.client.diagnosis import MAX_ASKED, Access
 from ostraka.dashboard.files import headers, make_page
 from ostraka.dashboard.tree import LevelRequest, Refused, Tree
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.connections.gateway import HTTP_OF
+from ostraka.server.joining.waiting import page
 from ostraka.server.monitoring.status import node_statuses, waiting_finding
-from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
-from ostraka.server.waiting import page
 from ostraka.transport.http2.errors import Status as GrpcStatus
 from ostraka.transport.http2.server import Router
 

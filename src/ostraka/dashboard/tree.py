@@ -14,8 +14,8 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.client.operations import LAST_KEY, prefix_end
+from ostraka.server.basics.loop_clock import now
 from ostraka.server.connections.gateway import InMemoryConnection
-from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.server import Router

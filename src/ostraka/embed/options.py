@@ -18,7 +18,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 
 # For the fields of each struct, the smallest plausible number of nanoseconds. All plausible seconds are below it.
 _MIN_NANOSECONDS: Final[dict[type, Duration]] = {Settings: MILLISECOND // 10, ServerConfig: 50 * MILLISECOND}

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from ostraka.harness.cluster import HOST, SERVE, Address, Cluster, MemberProcess, PortTaken, free_ports
 from ostraka.model.ids import NodeId
-from ostraka.server.process.membership.identity import member_id
+from ostraka.server.basics.identity import member_id
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.system.loops import new_standard_loop

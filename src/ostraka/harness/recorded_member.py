@@ -21,9 +21,9 @@ from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import main as program
 from ostraka.server.process import server
-from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.server import Server
 from ostraka.server.rpc.member import Member
 from ostraka.simulation.tools import trace

@@ -4,7 +4,7 @@ A running member learns of its removal from its own log. One that was down can't
 A correct member signs such a refusal only under a certified configuration without the caller. Ids and disks are never
 accepted again, so a signature stays true, and may be replayed.
 
-Evidence: tests/server/process/membership/test_refusals.py.
+Evidence: tests/server/joining/test_refusals.py.
 """
 
 from __future__ import annotations

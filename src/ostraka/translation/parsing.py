@@ -3,7 +3,7 @@
 A parser returns None if a request has other fields than those in the parser's docstring, or if they are not in the
 ascending order in which protobuf's encoders write them. Then protobuf parses the request, or finds its error.
 
-Evidence: tests/server/kv/test_parsing.py: the commands are the same as those of `operations`.
+Evidence: tests/server/services/kv/test_parsing.py: the commands are the same as those of `operations`.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ UNIX_TLS: Final = "unixs://"
 DIRECTORY_PREFIXES: Final = ("./", "../", "/", "~/", *NATIVE_PREFIXES)
 """They mark an address as a directory: see `client.address`."""
 SOCKET: Final = "client.sock"  # In a data directory: see `server.process.shared_directory`.
-BACKUP_SOCKET: Final = "socket"  # For the process of a scheduled backup: see `server.backup.saver`.
+BACKUP_SOCKET: Final = "socket"  # For the process of a scheduled backup: see `server.process.backups.saver`.
 WORKERS_LOCK: Final = "workers.lock"  # Beside it. It begins with the id of the process that runs the member.
 MAX_SOCKET_PATH: Final = 100  # Bytes. Unix allows about 104.
 

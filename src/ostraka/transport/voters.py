@@ -2,7 +2,7 @@
 
 Each configuration certifies the next one, so any member can prove all changes.
 
-Evidence: tests/client/bft/test_trusted_members.py, tests/server/process/membership/test_bootstrap.py.
+Evidence: tests/client/bft/test_trusted_members.py, tests/server/joining/test_bootstrap.py.
 """
 
 from __future__ import annotations

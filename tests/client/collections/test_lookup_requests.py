@@ -10,7 +10,7 @@ from ostraka.api.mapped_ranges import MAX_MAPPING_BYTES
 from ostraka.client import AsyncClient, Client
 from ostraka.client.collections import lookup
 from ostraka.errors import Conflict, Refused
-from ostraka.server.kv import mapping, ranges
+from ostraka.server.services.kv import mapping, ranges
 from tests.costs.one_member import simulate
 
 pytestmark = pytest.mark.medium

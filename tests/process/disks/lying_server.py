@@ -12,8 +12,8 @@ import msgspec
 from ostraka.cli.__main__ import main
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node import flush_policy
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import main as program
-from ostraka.server.process.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.rocks_store import RocksStore

@@ -25,7 +25,7 @@ from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.auth.jwt_tokens import JwtTokens
-from ostraka.server.process.config import JwtSettings, Retention
+from ostraka.server.basics.config import JwtSettings, Retention
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.transport.http2.errors import Status

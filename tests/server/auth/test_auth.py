@@ -13,7 +13,7 @@ from ostraka.database.commands import TokenRenew, decode_command
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.jwt_tokens import JwtTokens
 from ostraka.server.auth.simple_tokens import RENEWALS_PER_TTL
-from ostraka.server.process.config import JwtSettings
+from ostraka.server.basics.config import JwtSettings
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.translation.users import PASSWORD_MISSING
 from ostraka.transport.http2.errors import Status

@@ -16,7 +16,7 @@ from ostraka.database.access.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.jwt_tokens import JwtTokens
-from ostraka.server.process.config import JWT_METHODS, JwtSettings
+from ostraka.server.basics.config import JWT_METHODS, JwtSettings
 
 RSA = rsa.generate_private_key(65537, 2048)
 KEYS = {

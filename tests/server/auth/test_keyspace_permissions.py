@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.api.services import LOCAL_KEYS, METHODS
 from ostraka.database import commands as c
-from ostraka.server.keyspaces.readiness import confirm_node
+from ostraka.server.rpc.keyspaces.readiness import confirm_node
 from ostraka.server.rpc.options import SHARDED_METHODS
 from ostraka.sharding.permissions import permitted
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401

@@ -11,11 +11,11 @@ import pytest
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
 from ostraka.model.requests import Members
-from ostraka.server.admission import large_requests
 from ostraka.server.connections import gateway
 from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.gateway import MAX_HELD_BYTES
 from ostraka.server.connections.http import KeyspacePort
+from ostraka.server.rpc.admission import large_requests
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.transport.http2 import Status
 from ostraka.transport.http2.server import Route, ServerCall

@@ -13,9 +13,9 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import NotLeader, StorageError
-from ostraka.server.admission import large_requests
 from ostraka.server.connections.detector import FIRST_BYTES_TICKS
 from ostraka.server.connections.grpc_protocol import GrpcProtocol
+from ostraka.server.rpc.admission import large_requests
 from ostraka.transport.http2 import PREFACE, Status
 from ostraka.transport.http2.client import ClientConnection, Outcome
 from ostraka.transport.http2.server import ServerCall, ServerConnection

@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from ostraka.api import etcd
+from ostraka.server.basics.resources import connections_allowed, memory_bytes
 from ostraka.server.connections.eviction import MAX_SWAPS_PER_TICK, ConnectionTable, Use
-from ostraka.server.process.resources import connections_allowed, memory_bytes
 from tests.server.ports import STATUS, a_port
 
 WATCH = b'{"create_request": {"key": "aw=="}}'

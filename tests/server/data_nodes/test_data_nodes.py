@@ -19,7 +19,7 @@ from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.node.tasks.steps import Wait
 from ostraka.server.data_nodes import forwarding
-from ostraka.server.process.membership import bootstrap
+from ostraka.server.joining import bootstrap
 from ostraka.server.rpc import commands
 from ostraka.server.services import auth
 from ostraka.server.services.cluster import joining

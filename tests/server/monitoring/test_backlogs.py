@@ -13,8 +13,8 @@ from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.node.tasks import backlog
 from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.monitoring.backlogs import SWEEP_GRACE, WORK
+from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.monitoring.status import node_statuses
-from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.lease_expiry import LeaseExpiry

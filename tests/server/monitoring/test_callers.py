@@ -10,9 +10,9 @@ from ostraka.database.cluster import catalog
 from ostraka.database.commands import ClusterVersion, InitialMembers, ReadStatus
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
+from ostraka.server.basics.records import MAX_CALLERS, SAMPLE_SECONDS, Records, Report
 from ostraka.server.monitoring.callers import FINDING_TIME
 from ostraka.server.monitoring.changes import Changes
-from ostraka.server.monitoring.records import MAX_CALLERS, SAMPLE_SECONDS, Records, Report
 from ostraka.server.monitoring.status import node_statuses
 from tests.server.ports import PUT, RANGE
 from tests.server.scripted import World

@@ -20,10 +20,10 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.node.host_core import Problem
 from ostraka.node.metrics import NodeMetrics
+from ostraka.server.basics.config import BackupSettings
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.status import node_statuses
-from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.transport.certificates.renewals import Renewals
 from ostraka.transport.tls import Credentials, TlsConfig

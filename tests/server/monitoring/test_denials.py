@@ -21,8 +21,8 @@ from ostraka.errors import PermissionDenied
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members, Request, to_sign
 from ostraka.model.signing import domain
+from ostraka.server.basics.records import MAX_DENIALS, SAMPLE_SECONDS
 from ostraka.server.monitoring.denials import KEEP_TIME, LOG_INTERVAL, MAX_LOGGED, PERSISTENCE_TIME
-from ostraka.server.monitoring.records import MAX_DENIALS, SAMPLE_SECONDS
 from ostraka.transport.keys import NodeKey
 from tests.server.scripted import CLUSTER, ME, World
 from tests.server.sharded import ShardedWorld

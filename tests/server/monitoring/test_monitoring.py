@@ -10,12 +10,12 @@ from ostraka.api import etcd
 from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Load, Sample
 from ostraka.client import AsyncClient
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.server.monitoring import records
+from ostraka.server.basics import records
+from ostraka.server.basics.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.denials import SECRET_KEYS_TIME
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.ranges import Ranges, range_changes
-from ostraka.server.monitoring.records import MAX_EVENTS, Records, Report
 from ostraka.server.monitoring.sampling import Sampler, Threshold
 from ostraka.sharding.commands import OwnedRange
 from ostraka.transport.peers import wire

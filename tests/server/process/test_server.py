@@ -22,11 +22,11 @@ from ostraka.errors import ConfigurationError, StorageError, WrongIdentity
 from ostraka.files import directory_size
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.resources import connections_allowed
+from ostraka.server.joining.bootstrap import JoinInfo
 from ostraka.server.process import main
 from ostraka.server.process import server as server_module
-from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership.bootstrap import JoinInfo
-from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.server import Server, full_disk_advice
 from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.system.resources import raise_file_limit

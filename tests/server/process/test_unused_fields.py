@@ -6,8 +6,8 @@ from inspect import get_annotations
 from pathlib import Path
 
 from ostraka.node.metrics import NodeMetrics
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import metrics
-from ostraka.server.process.config import ServerConfig
 
 
 def attributes_in(paths):

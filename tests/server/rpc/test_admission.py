@@ -12,11 +12,11 @@ from ostraka.database.commands import Put, Txn
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT
 from ostraka.node.tasks.backlog import Pressure
-from ostraka.server.admission import large_requests, writes
-from ostraka.server.admission.reads import IDLE_SLOT_FACTOR, MAX_LONG_READS
-from ostraka.server.process.counters import Activity, Traffic
+from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc import backpressure
+from ostraka.server.rpc.admission import large_requests, writes
+from ostraka.server.rpc.admission.reads import IDLE_SLOT_FACTOR, MAX_LONG_READS
 from ostraka.translation.refusals import SHORTAGE
 from tests.server.ports import LARGE_PUT
 from tests.server.scripted import Caller, World
@@ -431,7 +431,7 @@ def test_without_a_leader_the_waiting_writes_fail_together(world):
 
 
 def test_waiting_calls_are_refused_when_their_memory_is_full(world, monkeypatch):
-    monkeypatch.setattr("ostraka.server.admission.gate.MAX_HELD_BYTES", 10 * GUARDED.ByteSize())
+    monkeypatch.setattr("ostraka.server.rpc.admission.gate.MAX_HELD_BYTES", 10 * GUARDED.ByteSize())
     caller = world.connect("a")
     proposed_of(world, caller, GUARDED, 30)
     other = world.send(world.connect("b"), TXN, GUARDED)

@@ -13,8 +13,8 @@ from ostraka.database import mvcc
 from ostraka.database.commands import LeaseGrant, LeaseRevoke, Put, encode
 from ostraka.model.requests import Request
 from ostraka.server.auth.passwords import MAX_WAITING_CHECKS
-from ostraka.server.kv import ranges
 from ostraka.server.rpc import backpressure
+from ostraka.server.services.kv import ranges
 from ostraka.server.services.locks import lock_queue
 from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status

@@ -12,7 +12,7 @@ from ostraka.database import commands as c
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import ReadIndex, StopTimeout, Wait
 from ostraka.translation.refusals import NO_LEADER, TIMED_OUT
 from ostraka.transport.http2.errors import Status

@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.window import MIN_WINDOW_BYTES
-from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
+from ostraka.server.rpc.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 
 SIZE = 2 << 10
 FIRST_WINDOW = MIN_WINDOW_BYTES // SIZE  # Writes.

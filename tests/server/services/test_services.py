@@ -11,9 +11,9 @@ from ostraka.api.services import METHODS
 from ostraka.database.commands import MemberInfo, Publish, encode
 from ostraka.errors import Corruption, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.requests import Request
-from ostraka.server.process.version import SERVER_VERSION
+from ostraka.server.basics.version import SERVER_VERSION
 from ostraka.server.rpc.backpressure import MAX_UNREAD_PER_CONNECTION
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, World
 

@@ -10,7 +10,7 @@ from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
-from ostraka.server.process.counters import Activity, Traffic
+from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.services.watch.service import MIN_PROGRESS_INTERVAL, PATH, TOO_MANY_WATCHES, WATCH_OVERHEAD_BYTES

@@ -9,7 +9,7 @@ from ostraka.errors import NotLeader
 from ostraka.model import effects
 from ostraka.model.engine import Settings
 from ostraka.model.requests import Request
-from ostraka.server.admission.request_queues import MAX_QUEUED_BYTES
+from ostraka.server.rpc.admission.request_queues import MAX_QUEUED_BYTES
 from ostraka.server.services.watch.service import WATCH_OVERHEAD_BYTES
 from ostraka.translation.watches import DUPLICATE, EMPTY
 from tests.server.scripted import ME, OTHER, Caller, World

@@ -22,8 +22,8 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process.membership.identity import cluster_id, member_id
-from ostraka.server.process.version import SERVER_VERSION
+from ostraka.server.basics.identity import cluster_id, member_id
+from ostraka.server.basics.version import SERVER_VERSION
 from tests.server.etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process, outcome
 
 pytestmark = pytest.mark.real("etcd's server and tools")

@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.server.process.config import Retention
+from ostraka.server.basics.config import Retention
 from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
 from ostraka.server.tasks.sweeper import start_sweeper
 from tests.server.scripted import World

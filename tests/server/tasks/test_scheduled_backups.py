@@ -21,8 +21,8 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.server.backup import midnights, schedule
 from ostraka.server.backup.schedule import BackupSchedule
-from ostraka.server.monitoring.records import Report
-from ostraka.server.process.config import BackupSettings
+from ostraka.server.basics.config import BackupSettings
+from ostraka.server.basics.records import Report
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
 from tests.backup.saver import MIDNIGHT

@@ -44,8 +44,8 @@ from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, parse_s3_url, without_blanks
-from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership import members_file
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.joining import members_file
 from ostraka.text import printable
 from ostraka.transport.urls import endpoint, ip_address
 

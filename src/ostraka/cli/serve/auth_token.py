@@ -7,7 +7,7 @@ from pathlib import Path
 from ostraka.cli.serve.settings import Setting, duration
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import require_local
-from ostraka.server.process.config import JWT_METHODS, JwtSettings
+from ostraka.server.basics.config import JWT_METHODS, JwtSettings
 
 OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
 

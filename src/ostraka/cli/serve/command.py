@@ -25,8 +25,8 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.paths import require_local
-from ostraka.server.process import logs
-from ostraka.server.process.config import (
+from ostraka.server.basics import logs
+from ostraka.server.basics.config import (
     INCREMENTAL_BACKUP_INTERVAL,
     BackupSettings,
     CorruptionChecks,
@@ -36,7 +36,7 @@ from ostraka.server.process.config import (
     parse_cluster,
     parse_urls,
 )
-from ostraka.server.process.version import BUILD_NAME, SERVER_VERSION
+from ostraka.server.basics.version import BUILD_NAME, SERVER_VERSION
 from ostraka.transport.tls import TlsConfig, uses_tls
 from ostraka.transport.urls import reaches
 
@@ -114,7 +114,7 @@ def _find_data(
 
 def _refuse_nested_data(config: ServerConfig, nested: Path) -> None:
     """Don't start empty if the image's volume was mounted at the data directory, or its folder was moved there."""
-    from ostraka.server.process.membership.bootstrap import is_new
+    from ostraka.server.joining.bootstrap import is_new
 
     with suppress(OSError):  # The server reports an unreadable directory, with advice.
         if is_new(config) and not is_new(msgspec.structs.replace(config, data_dir=nested)):
@@ -129,7 +129,7 @@ def _with_earlier_data(config: ServerConfig, settings: Mapping[str, Setting], de
     if settings["data-dir"].source in ("--data-dir", "OSTRAKA_DATA_DIR"):
         return config
     # Wrong settings are reported without loading the server.
-    from ostraka.server.process.membership.bootstrap import is_new
+    from ostraka.server.joining.bootstrap import is_new
 
     earlier = msgspec.structs.replace(config, data_dir=Path(default), unused_data_dir=config.data_dir)
     try:

@@ -21,7 +21,7 @@ from ostraka.address_notes import note_address
 from ostraka.cli.serve.places import has_data
 from ostraka.cli.serve.settings import Setting
 from ostraka.errors import ConfigurationError, StorageError
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.transport.urls import DIRECTORY_PREFIXES
 
 

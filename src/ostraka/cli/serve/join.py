@@ -27,11 +27,11 @@ from ostraka.errors import (
     Unauthenticated,
     Unavailable,
 )
+from ostraka.server.basics.config import ServerConfig, parse_urls
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.processes import process_config
-from ostraka.server.process.config import ServerConfig, parse_urls
-from ostraka.server.process.membership import bootstrap
+from ostraka.server.joining import bootstrap
 from ostraka.server.process.server import hello_of
 from ostraka.server.services.cluster.joining import JOIN
 from ostraka.storage.birth_record import read_birth

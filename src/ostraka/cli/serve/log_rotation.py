@@ -10,7 +10,7 @@ import msgspec
 from ostraka.cli.serve.flags import DEFAULT_LOG_ROTATION
 from ostraka.cli.serve.settings import TRUE, Setting
 from ostraka.errors import ConfigurationError
-from ostraka.server.process.config import LogRotation
+from ostraka.server.basics.config import LogRotation
 
 
 def read_log_rotation(settings: Mapping[str, Setting], warnings: list[str]) -> LogRotation | None:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from ostraka.cli.serve.settings import PLACES, Setting
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR, spelling_doubt, without_blanks
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 
 _DEFAULT_DIRECTORY: Final = r"[^/\\]+\.(etcd|ostraka)"  # Files for etcd often repeat its default.
 
@@ -48,7 +48,7 @@ def has_data(config: ServerConfig, directory: Path) -> bool:
     """Raises OSError."""
     if not directory.exists():
         return False
-    from ostraka.server.process.membership.bootstrap import is_new  # Wrong settings are reported without the server.
+    from ostraka.server.joining.bootstrap import is_new  # Wrong settings are reported without the server.
 
     return not is_new(replace(config, data_dir=directory))
 

@@ -4,7 +4,7 @@ A data node can't change its own peer address, since a copy of its disk could th
 that. At another address than the recorded one, a node calls nobody, and serves no client. The members call it there
 once they know that address, and it gets the new catalog from them. A node that still runs at the old address stops.
 
-Evidence: tests/server/process/membership/test_addresses.py.
+Evidence: tests/server/joining/test_addresses.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A new process that calls while its node still has a link may simply have been re
 linked process is probed. A response proves that both run. Each then calls its own peer URL, and the one that reaches
 itself stays. If both or neither do, the older one stays. So all peers choose the same process.
 
-Evidence: tests/node/test_lineages.py, tests/server/process/membership/test_lineages.py.
+Evidence: tests/node/test_lineages.py, tests/server/joining/test_lineages.py.
 """
 
 from __future__ import annotations

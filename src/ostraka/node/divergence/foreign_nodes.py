@@ -7,7 +7,7 @@
 | has forked from this lineage | sharded keyspaces and buckets | it is removed, or fits again |
 | any other | nothing | |
 
-Evidence: tests/node/test_lineages.py, tests/server/process/membership/test_lineages.py.
+Evidence: tests/node/test_lineages.py, tests/server/joining/test_lineages.py.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ its result never depends on the load, whatever has happened meanwhile.
 
 Each load also reads ahead by one page, so that the disk works while the event loop sends.
 
-Evidence: tests/server/kv/test_cold_lists.py. Design: docs/decisions/0036-long-work-is-done-in-steps.md.
+Evidence: tests/server/services/kv/test_cold_lists.py. Design: docs/decisions/0036-long-work-is-done-in-steps.md.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def _paid_at(before: Instant, debt: Duration, now: Instant) -> Instant:
 
 
 class SimilarWrites:
-    """A flow's writes of about the same size: see `server.admission.writes`."""
+    """A flow's writes of about the same size: see `server.rpc.admission.writes`."""
 
     def __init__(self) -> None:
         self.time: Duration = 0  # The average of the recent ones.

@@ -7,7 +7,7 @@ no replicated state, and a member may lose them: they only prevent conflicts, si
 In the default keyspace, a member also delays its clients' writes to keys that a holder reads. An earlier write can
 still cause a conflict. Then the holder keeps the reservation for its next attempt.
 
-Evidence: tests/server/kv/test_reservations.py. Reasons: docs/decisions/0027-transactions-in-one-group.md.
+Evidence: tests/server/services/kv/test_reservations.py. Reasons: docs/decisions/0027-transactions-in-one-group.md.
 """
 
 from __future__ import annotations

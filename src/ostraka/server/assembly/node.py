@@ -45,12 +45,12 @@ from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.backup.auto_restore import AutoRestore
 from ostraka.server.backup.pruning import BackupPruning
 from ostraka.server.backup.schedule import BackupSchedule
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.resources import row_cache_scale
 from ostraka.server.data_nodes.joining import describe
+from ostraka.server.joining import bootstrap
+from ostraka.server.monitoring.counters import Traffic
 from ostraka.server.monitoring.monitor import Monitor
-from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.counters import Traffic
-from ostraka.server.process.membership import bootstrap
-from ostraka.server.process.resources import row_cache_scale
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members

@@ -25,7 +25,7 @@ from ostraka.server.backup.pruning import BackupPruner
 from ostraka.server.backup.series_writer import BackupSaver
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.process_stats import ProcessStats
-from ostraka.server.services.cluster.snapshot import StartBackup
+from ostraka.server.rpc.keyspaces.backups import StartBackup
 from ostraka.server.tasks.disk_space import Reserves
 
 log = logging.getLogger("ostraka.server")

@@ -27,7 +27,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import Caller
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import SECOND
-from ostraka.server.process.config import JwtSettings
+from ostraka.server.basics.config import JwtSettings
 from ostraka.text import decode_text
 from ostraka.transport.certificates.pem import parse_certificates
 

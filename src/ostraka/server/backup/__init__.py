@@ -1,1 +1,1 @@
-"""A member's part in backups: their schedule, their processes, and restores at its start."""
+"""A member's part in backups: their schedule, their pruning, their process, and the restore of a lost cluster."""

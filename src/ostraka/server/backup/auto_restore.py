@@ -25,7 +25,7 @@ from ostraka.database.mirror.actions import Choice, Phase, ReadChoice, ReadMirro
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.server.monitoring.records import trusted_details
+from ostraka.server.basics.records import trusted_details
 from ostraka.server.rpc.member import Member
 
 CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND

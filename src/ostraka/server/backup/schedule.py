@@ -31,8 +31,8 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.backup.changes import ChangeDetector
 from ostraka.server.backup.midnights import MidnightCounter
 from ostraka.server.backup.series_writer import BackupSaver, SeriesWriter
-from ostraka.server.monitoring.records import BackupState, trusted_details
-from ostraka.server.process.config import FULL_BACKUP_INTERVAL, BackupSettings
+from ostraka.server.basics.config import FULL_BACKUP_INTERVAL, BackupSettings
+from ostraka.server.basics.records import BackupState, trusted_details
 from ostraka.server.rpc.member import Member
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND

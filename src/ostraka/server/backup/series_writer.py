@@ -30,7 +30,7 @@ from ostraka.model.paths import is_url
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.backup.foreign_backups import ForeignBackupFindings
-from ostraka.server.monitoring.records import BackupState
+from ostraka.server.basics.records import BackupState
 from ostraka.server.rpc.member import Member
 
 READ_RETRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to get a read index.

@@ -30,7 +30,7 @@ from ostraka.database.features import Feature
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
-from ostraka.server.process.loop_clock import now
+from ostraka.server.basics.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.flows import flows_of

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, cast
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import SLICE_TIME
+from ostraka.server.basics.loop_clock import now
 from ostraka.server.connections.eviction import IDLE_SECONDS, Use
-from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.flows import flows_of
 from ostraka.system import sockets

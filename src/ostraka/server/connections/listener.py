@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Final
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import SECOND
 from ostraka.node.scheduling.accounts import ADDRESS, USER
+from ostraka.server.basics.allocator import MAX_UNUSED_BYTES, release_unused_memory
+from ostraka.server.basics.loop_clock import now
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.detector import FIRST_BYTES_TICKS, PENALTY_TICKS, TICK_SECONDS, ProtocolDetector
 from ostraka.server.connections.eviction import ConnectionTable
@@ -31,12 +33,10 @@ from ostraka.server.connections.grpc_protocol import (
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, Only
-from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
-from ostraka.server.process.counters import Traffic
-from ostraka.server.process.loop_clock import now
+from ostraka.server.monitoring.counters import Traffic
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import port_router
+from ostraka.server.rpc.pipeline import port_router
 from ostraka.system.loops import serve_socket, stop_reading
 from ostraka.transport import clocks
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES

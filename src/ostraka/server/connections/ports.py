@@ -10,9 +10,9 @@ from typing import Final
 from ostraka.errors import (
     ConfigurationError,
 )
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind, bind_until_closed
 from ostraka.server.connections.wrong_scheme import Only
-from ostraka.server.process.config import ServerConfig
 from ostraka.system.sockets import is_port_taken
 from ostraka.transport.tls import uses_tls
 from ostraka.transport.urls import endpoint

@@ -18,8 +18,8 @@ from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
-from ostraka.server.keyspaces.interface import ServedKeyspace
-from ostraka.server.keyspaces.readiness import confirm_node, lag
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.readiness import confirm_node, lag
 from ostraka.server.rpc.member import AWAITS_RESTORE, Member
 from ostraka.server.rpc.options import DEFAULT
 from ostraka.translation.refusals import DEPARTURE_REASON, NO_LEADER, STALL_REASON, TIMED_OUT

@@ -9,9 +9,9 @@ import sys
 import threading
 
 from ostraka import __version__
-from ostraka.server.process import logs
+from ostraka.server.basics import logs
+from ostraka.server.joining.bootstrap import JoinInfo
 from ostraka.server.process.main import serve
-from ostraka.server.process.membership.bootstrap import JoinInfo
 
 
 def main() -> int:

@@ -22,8 +22,8 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requesters import NOT_SENT
 from ostraka.node.tasks.runner import Task
-from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.keyspaces.interface import requires_leader
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import SHARDED_METHODS, describes_keyspace, keyspace_named_by
 from ostraka.translation.refusals import CONNECTION_LOST, NO_LEADER, SERVER_STOPPED, TIMED_OUT

@@ -17,9 +17,9 @@ from ostraka.database.commands import COMMAND_VERSION, Node
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile
 from ostraka.model.ids import NodeId
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.identity import added_member_id
 from ostraka.server.connections.sockets import bind
-from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.membership.identity import added_member_id
 from ostraka.storage.disk import make_directories
 from ostraka.transport.urls import endpoint
 

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from ostraka.database.commands import ListNodes, NodeState
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers.tcp import TcpNetwork
 

@@ -42,12 +42,12 @@ from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailabl
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.model.timeouts import extra_election_time
+from ostraka.server.basics.config import MAX_PROCESSES, BackupSettings, ServerConfig
 from ostraka.server.connections.listener import Listener
 from ostraka.server.data_nodes import forwarding
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.process_pages import fetch_page
-from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, ServerConfig
-from ostraka.server.process.membership.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
+from ostraka.server.joining.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.transport import clocks

@@ -16,7 +16,7 @@ from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks.backlog import Job, Pending
-from ostraka.server.monitoring.records import trusted_details
+from ostraka.server.basics.records import trusted_details
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import (
     DueLeases,

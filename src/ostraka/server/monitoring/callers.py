@@ -15,9 +15,9 @@ from ostraka.database.cluster.caps import Caps, ListCaps
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Account
+from ostraka.server.basics.records import MAX_CALLERS, heaviest
 from ostraka.server.monitoring.call_texts import shown, shown_address
 from ostraka.server.monitoring.process_stats import ProcessStats
-from ostraka.server.monitoring.records import MAX_CALLERS, heaviest
 from ostraka.server.rpc.member import Member
 
 MIN_HEAVY_SHARE: Final = 0.1  # The failures of a caller with less of a node's time have another cause.

@@ -14,10 +14,10 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
+from ostraka.server.basics.config import BackupSettings
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.needed_space import SLACK, largest_snapshot, snapshot_headroom, warning_threshold
 from ostraka.server.monitoring.process_stats import ProcessStats
-from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
 
 MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.

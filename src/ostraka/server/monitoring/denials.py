@@ -20,8 +20,8 @@ from ostraka.api.monitoring import Denial
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.error_messages import PERMISSION_DENIED, USER_EMPTY, USER_NOT_FOUND
 from ostraka.model.ids import SECOND, Instant
+from ostraka.server.basics.records import MAX_DENIALS
 from ostraka.server.monitoring.call_texts import shown, shown_address, shown_keys
-from ostraka.server.monitoring.records import MAX_DENIALS
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
 from ostraka.translation.named_ranges import NamedRange, named_ranges

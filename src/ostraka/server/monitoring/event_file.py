@@ -16,7 +16,7 @@ import msgspec
 
 from ostraka.api.monitoring import Event
 from ostraka.links import open_checked
-from ostraka.server.monitoring.records import MAX_EVENTS
+from ostraka.server.basics.records import MAX_EVENTS
 from ostraka.system.users import protect_file
 
 

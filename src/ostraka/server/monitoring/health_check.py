@@ -21,9 +21,9 @@ from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.health import Condition
 from ostraka.node.metrics import Histogram
+from ostraka.server.basics.records import Answer, Question, Report
 from ostraka.server.monitoring.delays import BUSY_SHARE, DEGRADED_FACTOR, Delays, Reading
 from ostraka.server.monitoring.peers import Peers
-from ostraka.server.monitoring.records import Answer, Question, Report
 from ostraka.server.monitoring.status import own_health
 from ostraka.server.rpc.member import Member
 

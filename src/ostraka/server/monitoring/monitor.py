@@ -18,6 +18,8 @@ from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import Histogram
 from ostraka.node.tasks.runner import Task
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.backlogs import BacklogSampler
 from ostraka.server.monitoring.callers import CallerSampler
 from ostraka.server.monitoring.changes import Changes
@@ -28,12 +30,10 @@ from ostraka.server.monitoring.health_check import HealthCheck
 from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.ranges import Ranges
-from ostraka.server.monitoring.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.shared_settings import shared_settings
 from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
-from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers.peer_network import PeerNetwork
 

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Instant, NodeId
-from ostraka.server.monitoring.records import Report
+from ostraka.server.basics.records import Report
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.peer_network import PeerNetwork

@@ -12,7 +12,7 @@ from typing import Final
 from ostraka.api.monitoring import Load
 from ostraka.model.ids import GroupId
 from ostraka.node.sharding.range_load import RangeLoad
-from ostraka.server.monitoring.records import MAX_LOADS
+from ostraka.server.basics.records import MAX_LOADS
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import ListHeldRanges, OwnedRange
 from ostraka.sharding.reads import READ_CLOCK

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.server.process.config import Retention, ServerConfig
+from ostraka.server.basics.config import Retention, ServerConfig
 
 
 def shared_settings(config: ServerConfig, tokens: str) -> dict[str, str]:

@@ -17,7 +17,7 @@ from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState
 from ostraka.database.mirror.actions import OPEN, ReadChoice, ReadMirror
 from ostraka.database.mirror.choice import is_unacknowledged
 from ostraka.node.placement.findings import problems
-from ostraka.server.monitoring.records import NodeRecord
+from ostraka.server.basics.records import NodeRecord
 from ostraka.server.rpc.member import Member
 from ostraka.text import printable
 

@@ -1,1 +1,1 @@
-"""The server process: configuration, bootstrap, metrics, disk space, and what a member does in the background."""
+"""The server process: its main program, the real platform of its node, its metrics, and its files."""

@@ -29,15 +29,15 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import SECOND
 from ostraka.model.timeouts import extra_election_time
-from ostraka.server.process.allocator import release_unused_memory
-from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.log_queue import queued_log
-from ostraka.server.process.membership import bootstrap
-from ostraka.server.process.membership.rejoining import set_aside_if_wanted_back
+from ostraka.server.basics.allocator import release_unused_memory
+from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.log_queue import queued_log
+from ostraka.server.basics.version import BUILD_NAME
+from ostraka.server.joining import bootstrap
+from ostraka.server.joining.rejoining import set_aside_if_wanted_back
 from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
 from ostraka.server.process.shared_directory import SharedDirectory
 from ostraka.server.process.systemd import SystemdNotifier
-from ostraka.server.process.version import BUILD_NAME
 from ostraka.server.tasks import disk_space
 from ostraka.storage.identity import FILE as IDENTITY
 from ostraka.system.error_texts import mentions
@@ -175,18 +175,18 @@ async def find_cluster(config: ServerConfig, join: Join | None = None) -> bootst
             return await _join_visibly(config, bootstrap.join(config, hello_of(config)), "--initial-cluster")
         if not config.looks_for_backups and len(config.initial_cluster) == 1:
             return None
-        from ostraka.server.process.membership.first_start import may_bootstrap  # Only the first start needs these.
+        from ostraka.server.joining.first_start import may_bootstrap  # Only the first start needs these.
 
         if await may_bootstrap(config, hello_of(config)):
             return None
-    from ostraka.server.process.membership.discovery import discover
+    from ostraka.server.joining.discovery import discover
 
     return await discover(config, hello_of(config))
 
 
 async def _join_visibly(config: ServerConfig, joining: Awaitable[bootstrap.JoinInfo], flag: str) -> bootstrap.JoinInfo:
     """Wait for a join. If it takes long, tell that at the ports. `flag`: the one that names the cluster."""
-    from ostraka.server.waiting.ports import WaitingPorts  # Only the first start needs it.
+    from ostraka.server.joining.waiting.ports import WaitingPorts  # Only the first start needs it.
 
     task = asyncio.ensure_future(joining)
     with closing(WaitingPorts(config)) as ports:

@@ -32,11 +32,11 @@ from ostraka.node.metrics import (
     Histogram,
 )
 from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state_of
+from ostraka.server.basics.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.monitoring.backlogs import WORK
 from ostraka.server.monitoring.checks import closed_mirrors
+from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.monitoring.status import node_statuses
-from ostraka.server.process.counters import Activity, Traffic
-from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.key_count import KeyCount
 from ostraka.transport.http2.errors import Status

@@ -1,1 +1,1 @@
-"""The pipeline of calls, and the state that all services of a member share."""
+"""The pipeline of calls, their admission, and the state that all services of a member share."""

@@ -26,9 +26,9 @@ from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
 from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.metrics import Histogram
-from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, note_long_reply
 from ostraka.server.rpc.flows import flows_of
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.steps import CallRefused, Reply
 from ostraka.translation.refusals import (
     CONNECTION_LOST,
@@ -53,8 +53,8 @@ from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.sharding.open_keyspace import OpenKeyspace
-    from ostraka.server.admission.transit import SentWrite
-    from ostraka.server.admission.writes import WriteWindow
+    from ostraka.server.rpc.admission.transit import SentWrite
+    from ostraka.server.rpc.admission.writes import WriteWindow
     from ostraka.server.rpc.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.

@@ -14,8 +14,8 @@ from typing import Final
 from ostraka.api.policies import POLICIES
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import MILLISECOND, Duration
-from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.keyspaces.interface import requires_leader
 from ostraka.server.rpc.member import ServedBy
 from ostraka.server.rpc.options import LEVELED_METHODS, names_level
 from ostraka.server.rpc.steps import CallRefused, Pause, Steps, StopTimeout

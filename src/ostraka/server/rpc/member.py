@@ -15,15 +15,15 @@ from ostraka.model.requesters import GONE
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
-from ostraka.server.admission.gates import Gates
 from ostraka.server.auth.access import AccessControl
-from ostraka.server.backup.store_readers import StoreReaders
-from ostraka.server.keyspaces.copies import AwaitedCopies
-from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
-from ostraka.server.monitoring.records import Records
+from ostraka.server.basics.records import Records
+from ostraka.server.basics.store_readers import StoreReaders
+from ostraka.server.rpc.admission.gates import Gates
 from ostraka.server.rpc.backpressure import UnreadReplies
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, MethodStats, PendingCall, Rpc, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
+from ostraka.server.rpc.keyspaces.copies import AwaitedCopies
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
 from ostraka.translation.refusals import (
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from ostraka.node.sharding.keyspaces import Keyspaces
     from ostraka.server.audit.log import AuditLog
     from ostraka.server.monitoring.denials import DenialLog
-    from ostraka.server.services.cluster.snapshot import StartBackup
+    from ostraka.server.rpc.keyspaces.backups import StartBackup
     from ostraka.server.services.watch.service import Watch
 
 _SLOWED_WRITES: Final = 1000  # The writes that even the slowest rate admits while space returns.

@@ -2,7 +2,7 @@
 
 Methods that concern the whole cluster, such as those for members and users, ignore them.
 
-Evidence: tests/server/sharding/test_sharded_keyspaces.py, tests/server/kv/test_levels.py.
+Evidence: tests/server/services/sharding/test_sharded_keyspaces.py, tests/server/services/kv/test_levels.py.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from ostraka.model.consistency import (
 )
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import MILLISECOND, Duration
-from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import NO_LEADER, SERVER_STOPPED, Refusal

@@ -11,8 +11,8 @@ from ostraka.database.error_messages import FUTURE_REVISION
 from ostraka.errors import Conflict, FutureRevision, OstrakaError, Refused
 from ostraka.model.requests import Request
 from ostraka.node.tasks.runner import Resumable
-from ostraka.server.admission.payer import CallPayer
 from ostraka.server.auth.access import refusal_of
+from ostraka.server.rpc.admission.payer import CallPayer
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.closed_mirrors import unless_reloaded
 from ostraka.server.rpc.steps import (

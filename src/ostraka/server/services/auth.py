@@ -31,7 +31,7 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, feature_refusal, wait_for_version
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
 from ostraka.translation.users import COMMANDS

@@ -62,7 +62,7 @@ from ostraka.server.monitoring.actors import Actor
 from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, CallTimedOut, Pause, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.translation.buckets import Tokens, bucket_message, operation_of, pack_found, type_named, value_message
 from ostraka.translation.refusals import TOO_LARGE, Refusal

@@ -8,7 +8,7 @@ from typing import Final
 from ostraka.api import etcd
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result
 from ostraka.transport.http2.errors import Status
 

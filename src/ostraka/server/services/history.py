@@ -7,7 +7,7 @@ from ostraka.api.services import HOLD_HISTORY
 from ostraka.database.commands import ReadStatus, TimeFound
 from ostraka.database.features import Feature
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result, Steps
 
 

@@ -19,9 +19,9 @@ from ostraka.server.auth.access import USERS_NOT_ENABLED
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, wait_for_feature, wait_for_version
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
-from ostraka.server.sharding.kv import reply_of
+from ostraka.server.services.sharding.kv import reply_of
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import MirrorProgress
 from ostraka.sharding.permissions import permitted, permitted_before

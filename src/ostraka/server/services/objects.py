@@ -6,7 +6,7 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.transport.http2.errors import Status
 
 NO_OBJECTS: Final = (

@@ -8,7 +8,7 @@ from ostraka.api import schema
 from ostraka.api.services import METHODS
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.transport.http2.errors import Status
 
 VERSIONS: Final = ("v1", "v1alpha")

@@ -8,12 +8,9 @@ from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.ids import Duration
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.node.sharding.reservations import Reservations
-from ostraka.server.keyspaces.default import DefaultKeyspace
-from ostraka.server.keyspaces.interface import ServedKeyspaces
-from ostraka.server.kv.service import KV
-from ostraka.server.kv.transactions import Transactions
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspaces
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.services.auth import Auth
 from ostraka.server.services.buckets import Buckets
 from ostraka.server.services.cluster.hashing import Hashing
@@ -24,7 +21,10 @@ from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots
 from ostraka.server.services.health import Health
 from ostraka.server.services.history import History
-from ostraka.server.services.keyspaces import Keyspaces
+from ostraka.server.services.keyspaces.default import DefaultKeyspace
+from ostraka.server.services.keyspaces.service import Keyspaces
+from ostraka.server.services.kv.service import KV
+from ostraka.server.services.kv.transactions import Transactions
 from ostraka.server.services.leases.service import Lease
 from ostraka.server.services.locks.election import Election
 from ostraka.server.services.locks.lock import Lock
@@ -35,9 +35,9 @@ from ostraka.server.services.objects import Objects
 from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.routing import Routing
 from ostraka.server.services.sessions import Sessions
+from ostraka.server.services.sharding.keyspace import ShardedKeyspace
 from ostraka.server.services.signed import Signed
 from ostraka.server.services.watch.service import PATH
-from ostraka.server.sharding.keyspace import ShardedKeyspace
 from ostraka.transport.http2.server import Router
 
 

@@ -10,9 +10,9 @@ from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result
-from ostraka.server.sharding.commands import caller_of
+from ostraka.server.services.sharding.commands import caller_of
 from ostraka.sharding.commands import OwnedRange
 from ostraka.sharding.routing import NOW, owner_at
 

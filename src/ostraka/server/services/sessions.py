@@ -9,7 +9,7 @@ from ostraka.api import etcd
 from ostraka.api.packing import varint
 from ostraka.database.commands import Failure, RegisterSession, SessionBegun
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result, Steps
 
 

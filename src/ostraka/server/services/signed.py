@@ -39,13 +39,13 @@ from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
 from ostraka.node.group_parts.open_requests import ReplyCallback
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.auth.access import refusal_of
-from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, StopTimeout, Wait
 from ostraka.server.services.checkpoints import send_checkpoint
 from ostraka.server.services.cluster.service import known_members
+from ostraka.server.services.kv.deletions import when_counted
 from ostraka.server.services.signed_replies import RecentReplies
 from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.translation.refusals import NO_SPACE, TOO_LARGE, Refusal

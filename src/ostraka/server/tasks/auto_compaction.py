@@ -20,9 +20,9 @@ from ostraka.model.ids import SECOND, Duration
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.tasks.runner import Task
-from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
-from ostraka.server.monitoring.records import trusted_details
-from ostraka.server.process.config import Retention
+from ostraka.server.basics.config import Retention
+from ostraka.server.basics.records import trusted_details
+from ostraka.server.rpc.keyspaces.interface import LocalHistory, ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.history_advice import HistoryAdvice
 from ostraka.server.tasks.revision_ages import RevisionAges

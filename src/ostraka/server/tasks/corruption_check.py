@@ -30,8 +30,8 @@ from ostraka.node.host_core import Problem
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
-from ostraka.server.keyspaces.interface import ServedKeyspace
-from ostraka.server.process.config import CorruptionChecks
+from ostraka.server.basics.config import CorruptionChecks
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict
 

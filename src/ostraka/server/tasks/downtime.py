@@ -23,7 +23,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import ReadDueLeases
 

@@ -9,7 +9,7 @@ from typing import Final
 from ostraka.errors import OstrakaError
 from ostraka.node.tasks.runner import rest
 from ostraka.node.tasks.steps import Wait, Waits, within
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.obsolete_history import Obsolete, obsolete_rows
 

@@ -24,7 +24,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.tasks.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import DroppableHistory, OnDropped, measure_history

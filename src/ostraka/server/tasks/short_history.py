@@ -7,7 +7,7 @@ from typing import Final
 
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.host_core import Problem
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events about early compactions.

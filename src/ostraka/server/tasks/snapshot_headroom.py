@@ -18,7 +18,6 @@ from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
-from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.monitoring.needed_space import (
     SHRINK_AT,
     data_limit,
@@ -26,6 +25,7 @@ from ostraka.server.monitoring.needed_space import (
     snapshot_headroom,
     space_for_history,
 )
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import SETTLING_TIME, DiskSpaceMonitor
 from ostraka.server.tasks.droppable_history import OnDropped, measure_history

@@ -12,7 +12,7 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration
 from ostraka.model.requests import Request
 from ostraka.node.tasks.steps import Pause, Waits
-from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 
 MARK_INTERVAL: Final[Duration] = SECOND

@@ -24,8 +24,8 @@ from ostraka.node.host import Host
 from ostraka.node.sharding.keyspaces import Keyspaces
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.assembly.platform import Platform
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.data_nodes.joining import describe
-from ostraka.server.process.config import ServerConfig
 from ostraka.simulation.cluster.computer import Computer, Crashed, EventQueue
 from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk

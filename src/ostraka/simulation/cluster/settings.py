@@ -12,7 +12,7 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.server.process.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
+from ostraka.server.basics.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
 
 MAX_DRIFT: Final = 100_000  # Maximum drift of a clock, in parts per million.

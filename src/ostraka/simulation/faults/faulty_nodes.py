@@ -19,7 +19,7 @@ from ostraka.errors import Corruption, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
-from ostraka.server.monitoring.records import Report
+from ostraka.server.basics.records import Report
 from ostraka.simulation.cluster.member import SimulatedMember
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary

@@ -25,7 +25,7 @@ from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members, SnapshotMeta
-from ostraka.server.process.membership.join_responses import JoinInfo, JoinResponses
+from ostraka.server.joining.join_responses import JoinInfo, JoinResponses
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
 from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url

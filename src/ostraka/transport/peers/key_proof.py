@@ -4,7 +4,7 @@ Each hello has a nonce, and a signature that covers the other side's nonce, so i
 both ids and the direction, so a faulty member can't relay it: a member signs as a caller only at its peer's own URL.
 The frames after the handshake are not signed. Only TLS protects them from an attacker on the path.
 
-Evidence: tests/server/process/membership/test_faulty_members.py.
+Evidence: tests/server/joining/test_faulty_members.py.
 """
 
 from __future__ import annotations

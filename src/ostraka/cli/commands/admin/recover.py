@@ -33,9 +33,9 @@ from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import KeyspaceSettings
-from ostraka.server.backup.restore import continue_cluster
-from ostraka.server.process.config import ServerConfig, parse_cluster
-from ostraka.server.process.membership.growth import NO_ADDRESS
+from ostraka.server.basics.config import ServerConfig, parse_cluster
+from ostraka.server.joining.growth import NO_ADDRESS
+from ostraka.server.joining.restore import continue_cluster
 from ostraka.server.process.ownership import owned_like
 from ostraka.sharding.commands import ALL_KEYS
 from ostraka.storage.disk import LOCK

@@ -32,7 +32,7 @@ from ostraka.client.backup import save_backup
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.mirror.steps import STILL_FENCED
 from ostraka.errors import ConfigurationError, OstrakaError
-from ostraka.server.backup.restore import restore_backup
+from ostraka.server.joining.restore import restore_backup
 
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
 
 from ostraka.api import etcd
@@ -28,7 +28,8 @@ from ostraka.database.features import Feature
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
 from ostraka.server.rpc.calls import CANCELLED, Rpc
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.keyspaces.interface import KeyspaceHash
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout
 from ostraka.storage.table.backing import Pair, Pinned
 from ostraka.storage.table.table import Table
@@ -45,12 +46,6 @@ MAX_CONCURRENT_HASHES: Final = 4
 
 Add = Callable[[int, Pair, Pinned], int]
 """Adds a row of a pinned view to a hash."""
-
-
-class KeyspaceHash(NamedTuple):
-    crc: int
-    revision: int  # The current revision.
-    compact_revision: int
 
 
 class Hashing:

@@ -8,12 +8,12 @@ from ostraka.api import etcd
 from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadStatus, Reply
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
-from ostraka.server.process.config import check_label, parse_urls
-from ostraka.server.process.membership.identity import added_member_id
+from ostraka.server.basics.config import check_label, parse_urls
+from ostraka.server.basics.identity import added_member_id
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Propose, Result, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status

@@ -29,7 +29,7 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.ids import SECOND, NodeId
-from ostraka.server.process.version import (
+from ostraka.server.basics.version import (
     BUILD_NAME,
     CLUSTER_VERSION,
     PREVIOUS_VERSION,
@@ -39,7 +39,7 @@ from ostraka.server.process.version import (
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.catching_up import catch_up_briefly
 from ostraka.server.rpc.member import AWAITS_RESTORE, Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
 from ostraka.server.tasks.disk_space import compaction_state
 from ostraka.server.tasks.member_lifecycle import HOLDS_VERSION

@@ -32,7 +32,7 @@ from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import feature_refusal, read_index_for_root
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status

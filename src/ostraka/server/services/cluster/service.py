@@ -11,12 +11,12 @@ from ostraka.api import etcd
 from ostraka.api.services import DEGRADED, METHODS
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
+from ostraka.server.basics import identity
+from ostraka.server.basics.config import parse_urls
 from ostraka.server.monitoring.actors import Actor
-from ostraka.server.process.config import parse_urls
-from ostraka.server.process.membership import identity
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Result, Steps
 from ostraka.server.services.cluster.departure import Departures
 from ostraka.server.services.cluster.member_changes import (

@@ -6,9 +6,9 @@ member forwards the data. With a slow client, the member also reads from that pr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import pack_snapshot_part
@@ -19,11 +19,12 @@ from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
-from ostraka.server.backup.store_readers import RunningBackup
+from ostraka.server.basics.store_readers import RunningBackup
 from ostraka.server.monitoring.call_texts import shown_address
 from ostraka.server.rpc.calls import CANCELLED, MethodStats, Rpc, refuse
+from ostraka.server.rpc.keyspaces.backups import Source, StartBackup
 from ostraka.server.rpc.member import Member, ServedBy
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Pause, Result, Steps, Wait
 from ostraka.server.services.cluster.moment import MomentFinder
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
@@ -45,33 +46,6 @@ IDLE_TIMEOUT: Final[Duration] = 60 * SECOND
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 _UNREAD: Final = (Status.DEADLINE_EXCEEDED, "ostraka: backup aborted: the client has read no data for a minute")
 _NOT_HERE: Final = (Status.UNIMPLEMENTED, "ostraka: this member has its data only in memory, so it can't save a backup")
-
-
-class Source(Protocol):
-    """A running backup."""
-
-    def pause(self) -> None: ...
-    def resume(self) -> None: ...
-    def stop(self) -> None: ...
-    def write(self, data: bytes) -> None: ...
-
-
-class StartBackup(Protocol):
-    """Starts a backup of the flushed state."""
-
-    def __call__(
-        self,
-        on_data: Callable[[bytes], None],
-        on_end: Callable[[str], None],
-        keyspace: Sequence[int] = (),
-        with_moment: bool = False,
-        without_history: bool = False,
-        since: int | None = None,
-    ) -> Source:
-        """`on_end` gets the reason if the backup has failed, else "".
-
-        `keyspace`: the numbers for `export_keyspace.keyspace_backup`; empty: the default keyspace.
-        """
 
 
 class Snapshots:

@@ -28,7 +28,7 @@ from ostraka.model.ids import SECOND, Instant, Rng
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
 from ostraka.server.rpc.commands import command_handler, feature_refusal
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.server.services.leases.renewals import can_wait
 from ostraka.sharding.permissions import PermissionsChanged

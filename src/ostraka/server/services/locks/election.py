@@ -21,13 +21,13 @@ from ostraka.model.requests import Entry
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
 from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.server.services.locks.lock_call import LockCall
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.server.services.locks.queue_index import ByQueue
-from ostraka.server.sharding.commands import execute_for
-from ostraka.server.sharding.watch import InnerWatch
+from ostraka.server.services.sharding.commands import execute_for
+from ostraka.server.services.sharding.watch import InnerWatch
 from ostraka.translation.elections import (
     CAMPAIGN,
     LEADER,

@@ -13,7 +13,7 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import command_handler
-from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.services.locks.lock_call import LockCall
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.translation.locks import LOCK, UNLOCK, unlock_command, unlock_response

@@ -14,11 +14,25 @@ from functools import partial
 from typing import Final
 
 from ostraka.node.group import Group
-from ostraka.server.admission.request_queues import Barrier
 from ostraka.server.rpc.member import Member
 
 Read = Callable[[Callable[[int], None]], None]
 """Requests a read index. Then, or after an error, it calls its argument with the value for `Barrier.compacted`."""
+
+
+class Barrier:
+    """A wait for a read index that several watches share."""
+
+    def __init__(self) -> None:
+        self.is_passed = False
+        self.compacted = 0  # A compacted revision that was learned during the wait. 0: none.
+        self.on_passed: Final[list[Callable[[], None]]] = []
+
+    def let_pass(self, compacted: int = 0) -> None:
+        self.is_passed, self.compacted = True, compacted
+        for callback in self.on_passed:
+            callback()
+        self.on_passed.clear()
 
 
 class Barriers:

@@ -52,12 +52,11 @@ from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN, TURN_TIME
-from ostraka.server.admission.request_queues import Barrier
-from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
 from ostraka.server.rpc.flows import flows_of
-from ostraka.server.services.watch.barriers import Barriers, is_up_to_date
+from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
+from ostraka.server.services.watch.barriers import Barrier, Barriers, is_up_to_date
 from ostraka.storage.table.backing import Pinned
 from ostraka.translation.refusals import Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
@@ -322,9 +321,16 @@ class WatchStream:
         if barrier is None and not self._queued:
             self._handle(request)
         else:
-            self._queued += 1
-            handle = partial(self.call.attempt, self._handle_queued, request)
-            self._member.gates.queues.add(self.call.server, handle, barrier, WATCH_OVERHEAD_BYTES + len(message))
+            self._enqueue(request, barrier, WATCH_OVERHEAD_BYTES + len(message))
+
+    def _enqueue(self, request: etcd.WatchRequest, barrier: Barrier | None, size: int) -> None:
+        """Handle a request after its barrier, and after the earlier requests of its connection."""
+        self._queued += 1
+        queues, connection = self._member.gates.queues, self.call.server
+        if barrier is not None:
+            barrier.on_passed.append(partial(queues.advance, connection))
+        handle = partial(self.call.attempt, self._handle_queued, request)
+        queues.add(connection, handle, lambda: barrier is not None and not barrier.is_passed, size)
 
     def _handle_queued(self, request: etcd.WatchRequest) -> None:
         self._queued -= 1

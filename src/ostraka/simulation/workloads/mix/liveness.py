@@ -11,7 +11,7 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.model.ids import NodeId
-from ostraka.server.keyspaces.readiness import confirm_node, lag
+from ostraka.server.rpc.keyspaces.readiness import confirm_node, lag
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.mix.keyspaces import KEYS

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.node.group import Group
-from ostraka.server.keyspaces.readiness import lag
+from ostraka.server.rpc.keyspaces.readiness import lag
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import pick

@@ -1,0 +1,1 @@
+"""Joining at start-up: a process gets its identity, and bootstraps a cluster, joins one, or replaces a member."""

@@ -1,1 +1,0 @@
-"""Membership at start-up: a process gets its identity, and bootstraps a cluster, joins one, or replaces a member."""

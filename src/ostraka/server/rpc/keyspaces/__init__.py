@@ -1,0 +1,1 @@
+"""The keyspaces that a node serves: their list, their interface and their readiness."""

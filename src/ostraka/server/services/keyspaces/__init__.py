@@ -1,0 +1,1 @@
+"""Ostraka's Keyspaces service, and the default keyspace. `services.sharding` has the other kind."""

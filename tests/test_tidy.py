@@ -98,6 +98,21 @@ def test_each_file_is_tidy() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_only_the_member_assigns_its_attributes() -> None:
+    """All services share it. An attribute that any of them may assign has no owner."""
+    sources = [path for folder in ("server", "embed") for path in (ROOT / "src/ostraka" / folder).rglob("*.py")]
+    assigned = {
+        node.attr
+        for path in sources
+        if "member." in (text := path.read_text())
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Store)
+        and ast.unparse(node.value).endswith("member")
+    }
+    assert assigned == {"served"}
+
+
 def test_long_files_are_listed(record_property) -> None:
     """`--tables` shows them. They cause no failure: a long file about one subject may stay whole."""
     lengths = {named(path): path.read_text().count("\n") for path in FILES}

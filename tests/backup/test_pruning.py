@@ -161,7 +161,7 @@ def test_a_runaway_beside_temporary_files_does_not_wait_for_them(cluster, monkey
 
 def test_an_earlier_shortage_does_not_count_for_temporary_files(cluster, monkeypatch):
     """Backups leave less space than the member waits for, since they count obsolete rows as free."""
-    monkeypatch.setattr("ostraka.server.rpc.member.Member.live_size", lambda member: int(0.92 * member.state_size()))
+    monkeypatch.setattr("ostraka.server.rpc.space.Space.live_size", lambda space: int(0.92 * space.state_size()))
     volume, _ = with_history(cluster, monkeypatch, 1, 1.15)
     before = manifests(cluster)
     volume.other_bytes += volume.data // 4

@@ -98,7 +98,7 @@ def test_the_space_of_a_pull_costs_no_history():
     def used():
         return (20 + 4 * min(snapshots.pulled_chunks, 15)) << 30
 
-    member.state_size = used
+    member.space.state_size = used
     world.narrow(50_000)
     disk = DiskSpaceMonitor(member, lambda: (100 << 30) - used(), Reserves())
     disk.on_checked.append(EarlyCompaction(member, disk, lambda: True).check)

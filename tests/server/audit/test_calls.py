@@ -190,7 +190,7 @@ def test_a_refused_write_is_not_executed(world, place):
     line = world.line("KV/Put", place, key=b"k", lease=7)
     assert (line["outcome"], line["error"], keys(line)) == ("not executed", "LeaseNotFound", ["put k 7"])
     assert "revision" not in line
-    world.member.full_members = (ME,)
+    world.member.space.full_members = (ME,)
     assert world.line("KV/Put", place, key=b"k")["outcome"] == "not executed"
 
 
@@ -352,7 +352,7 @@ def test_the_servers_log_cuts_the_entries_of_an_index_too(world, caplog):
     for _ in range(2):
         world.send("KV/Range", ann, key=b"users/@index/token/SECRET", range_end=b"users/@index/token/SECRETz")
         world.clock.time += PERSISTENCE_TIME
-    world.member.denials.take()
+    world.node.monitor._denials.take()
     shown = [each for each in caplog.messages if "['users/@index/token/'..., 'users/@index/token/'...)" in each]
     assert {each.split()[0] for each in shown} == {"slow", "permission"} and "SECRET" not in caplog.text
 

@@ -275,5 +275,5 @@ def test_a_signed_denial_names_the_owner_of_the_key():
     execute(c.Put(b"x"), session, 1)
     world.clock.time += PERSISTENCE_TIME
     execute(CommandBatch((c.encode(c.LeaseGrant(1, 60)), c.encode(c.Put(b"y")))), session, 2)
-    [denial] = world.member.denials.take()
+    [denial] = world.node.monitor._denials.take()
     assert (denial.user, denial.method, denial.keys, denial.count) == ("ann", "Signed/Put", "'y'", 2)

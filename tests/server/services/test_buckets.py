@@ -148,7 +148,7 @@ def test_a_call_without_an_answer_says_that_it_may_have_been_executed(world):
 
 
 def test_without_space_only_deletions_and_removals_are_accepted(world):
-    world.member.full_members = (ME,)
+    world.member.space.full_members = (ME,)
     status, text = end(world, CHANGE, ADD)
     assert status == Status.RESOURCE_EXHAUSTED and "no space left" in text and "etcdctl defrag" in text
     remove = etcd.BucketOperation(change_set=etcd.BucketSetChange(remove=[b"x"]))

@@ -26,7 +26,7 @@ class Scene:
         self.clock, self.engine = self.world.clock, self.world.engine
         self.clock.timers.clear()  # Only those of the task remain.
         self.world.state_size = 10
-        self.member.disk_headroom = 90
+        self.member.space.disk_headroom = 90
         AutoCompaction(self.member, retention).start()
 
     def put(self, times: int = 1) -> None:
@@ -114,7 +114,7 @@ def test_compacted_rows_are_removed_without_further_writes() -> None:
 def test_by_default_history_is_compacted_only_while_the_disk_is_nearly_full(headroom: int) -> None:
     scene = Scene(Retention(age=24 * HOUR, only_when_full=True))
     scene.put(10)
-    scene.member.disk_headroom = headroom
+    scene.member.space.disk_headroom = headroom
     scene.wait(25 * HOUR)
     assert scene.status.compact_revision == (-1 if headroom == 90 else scene.status.revision)
 
@@ -168,7 +168,7 @@ def test_a_tiny_retention_time_does_not_keep_the_server_busy() -> None:
 def test_the_history_of_sharded_keyspaces_is_compacted_by_the_same_rules(headroom: int) -> None:
     world = ShardedWorld()
     [orders] = world.open.values()
-    world.state_size, world.member.disk_headroom = 10, headroom
+    world.state_size, world.member.space.disk_headroom = 10, headroom
     for number in range(30):
         world.local.run(world.local.coordinator.execute(c.Put(b"k", b"%d" % number)))
     last = world.local.run(world.local.coordinator.snapshot()).timestamp

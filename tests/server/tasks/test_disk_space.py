@@ -106,7 +106,7 @@ def test_a_fast_client_can_not_fill_the_disk_between_two_checks():
     scene = Scene()
     scene.free = MIN_FREE_BYTES - 1
     written = 0
-    while scene.world.member.full_members == ():
+    while scene.world.member.space.full_members == ():
         assert written < MIN_FREE_BYTES // 4
         scene.world.decided(PUT, etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
         scene.world.clock.turn()  # No time passes.
@@ -139,7 +139,7 @@ def test_an_alarm_that_was_cleared_at_another_member_ends_before_the_next_check(
     for is_raised in (True, False):
         scene.world.execute(SetAlarm(5, AlarmKind.NOSPACE, is_raised))
         scene.world.clock.pass_time(SECOND if is_raised else 0)
-        assert scene.world.member.full_members == (5,) * is_raised
+        assert scene.world.member.space.full_members == (5,) * is_raised
 
 
 def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():

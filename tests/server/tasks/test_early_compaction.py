@@ -62,7 +62,7 @@ def test_overwrites_are_slowed_on_a_disk_that_they_fill(used, headroom, gap):
     world = World()
     member, backlogs = world.member, world.member.host.backlogs
     world.state_size = used * MB
-    member.note_space(headroom * MB, ())
+    member.space.note_disk(headroom * MB, ())
     early = EarlyCompaction(member, DiskSpaceMonitor(member, lambda: 1 << 40, Reserves()), lambda: True)
     for _ in range(10):
         member.group.propose(Request(encode(Put(b"k", bytes(9999)))), lambda reply, error: None)
@@ -70,8 +70,8 @@ def test_overwrites_are_slowed_on_a_disk_that_they_fill(used, headroom, gap):
         early.check(False)
     backlogs.update([], [])
     assert backlogs.write_gaps.get("", 0) / MILLISECOND == pytest.approx(gap, rel=0.05)
-    assert member.nears_limit(MB) == (used == 960)
-    assert not member.nears_limit(100)
+    assert member.space.nears_limit(MB) == (used == 960)
+    assert not member.space.nears_limit(100)
 
 
 @pytest.mark.parametrize(("live", "rewrites"), [(600, 0), (400, 1)])
@@ -114,14 +114,14 @@ def test_writers_get_slower_while_a_rewrite_waits_for_a_backup():
 def test_a_put_that_does_not_fit_waits_while_space_returns():
     world = World(quota=100 * MB)
     world.store.live_size = lambda prefix: 100 * MB
-    world.member.measure_quota()
+    world.member.space.measure_quota()
     world.member.host.backlogs.space_returns = True
     ended = world.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1000)))
     world.clock.pass_time(100 * MILLISECOND)
     world.settle()
     assert not ended
     world.store.live_size = lambda prefix: 20 * MB
-    world.member.measure_quota()
+    world.member.space.measure_quota()
     world.clock.pass_time(100 * MILLISECOND)
     world.settle()
     assert [each.message for each in ended] == [""]

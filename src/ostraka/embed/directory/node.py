@@ -29,12 +29,12 @@ from ostraka.embed.options import converted
 from ostraka.embed.workers import LOCK_INTERVAL
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
+from ostraka.server.assembly.node import ENDS_EXPIRED_LEASES
 from ostraka.server.basics.config import DAY, Retention, ServerConfig, check
 from ostraka.server.joining.adoption import has_etcd_data
 from ostraka.server.joining.bootstrap import is_new
 from ostraka.server.process.server import Server
 from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SERVER_LOCK, is_locked, other_files
-from ostraka.server.rpc.member import ENDS_EXPIRED_LEASES
 from ostraka.server.tasks.disk_space import compaction_state
 from ostraka.server.tasks.downtime import is_alone
 from ostraka.storage.birth_record import read_birth

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -53,7 +53,9 @@ from ostraka.server.monitoring.counters import Traffic
 from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.space import Space
 from ostraka.server.services.cluster.service import known_members
+from ostraka.server.services.objects import Objects
 from ostraka.server.services.router import router_of
 from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
@@ -81,9 +83,13 @@ from ostraka.transport.http2.server import Router
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.peer_network import PeerNetwork
 
+if TYPE_CHECKING:
+    from ostraka.server.audit.log import AuditLog
+
 TICK_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the health and the calls' deadlines.
 VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 HANDOVER_TIMEOUTS: Final = 2  # Maximum time for the leadership transfers before a stop, in election timeouts.
+ENDS_EXPIRED_LEASES: Final = "this member starts, and deletes the keys that have expired since its last run"
 
 
 class ServerNode:
@@ -112,6 +118,8 @@ class ServerNode:
         self._description: Final = describe(config, identity.member, identity.disk, birth.machine, platform.version)
         self._directory: Directory
         self._backups: BackupSchedule | None = None
+        self._counts_downtime = False  # True from a program's start until the end of `count_downtime`.
+        self._awaits_version = False  # True during `MemberLifecycle.await_version`.
         self._culprits: Final = stored_culprits(disk, platform.say) if config.engine.signs else []
         self.host: Final = Host(
             identity=identity,
@@ -225,7 +233,7 @@ class ServerNode:
 
     def _make_services(self) -> None:
         config, platform, checks = self.config, self._platform, self.config.corruption_checks
-        counts_downtime = platform.is_program and not self.group.byzantine and is_alone(self.group)
+        self._counts_downtime = platform.is_program and not self.group.byzantine and is_alone(self.group)
         self.member: Member = Member(
             self.host,
             self.group,
@@ -234,21 +242,22 @@ class ServerNode:
             leader_timeout=3 * config.settings.election_timeout,
             max_request_bytes=config.max_request_bytes,
             max_txn_ops=config.max_txn_ops,
-            state_size=platform.state_size,
-            quota=config.quota,
             max_learners=config.max_learners,
             checks_additions=config.strict_reconfig_check,
+            page_cache_bytes=platform.page_cache_bytes,
+            slow_call_time=config.slow_call_time,
+            space=Space(self.host, self.group, self.keyspaces, self.buckets, platform.state_size, config.quota),
             keyspaces=self.keyspaces,
             buckets=self.buckets,
             start_backup=platform.start_backup,
-            ready=self._has_state() and not checks.at_start and not counts_downtime,
+            ready=self._has_state() and not checks.at_start and not self._counts_downtime,
+            why_unready=self._why_unready,
+            is_bootstrapping=platform.lost_backup is not None,
+            open_audit_log=self._open_audit_log,
             call_last=platform.call_last,
         )
-        self.member.counts_downtime = counts_downtime
         self.member.gates.large_requests.scale = platform.scale
-        self.member.page_cache_bytes = platform.page_cache_bytes
         self._configure_logins()
-        self._open_audit_log()
         self._restore = None if platform.lost_backup is None else AutoRestore(self.member, platform.lost_backup)
         self.monitor = Monitor(
             self.member,
@@ -259,20 +268,24 @@ class ServerNode:
             platform.wall_clock,
             self.traffic.lateness,
         )
-        self.router = router_of(self.member, self._pass_on, config.watch_progress_interval, platform.watch_limits)
+        self.objects = Objects()
+        interval = config.watch_progress_interval
+        self.router = router_of(self.member, self.objects, self._pass_on, interval, platform.watch_limits)
         self.watch = self.member.served.default.watch
         self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):
             self.router = self._forwarding(self.router, self.group.engine)
 
-    def _open_audit_log(self) -> None:
+    def _open_audit_log(self, member: Member) -> AuditLog | None:
         platform = self._platform
-        if platform.audit_file is not None:
-            from ostraka.server.audit.log import AuditLog  # Imported late to save memory.
+        if platform.audit_file is None:
+            return None
+        from ostraka.server.audit.log import AuditLog  # Imported late to save memory.
 
-            self.member.audit = AuditLog(self.member, self.config.name, platform.audit_file, platform.wall_clock)
-            self._closers.insert(0, self.member.audit.close)  # The last one, since the others end calls.
+        audit = AuditLog(member, self.config.name, platform.audit_file, platform.wall_clock)
+        self._closers.insert(0, audit.close)  # The last one, since the others end calls.
+        return audit
 
     def _pass_on(self, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
         from ostraka.server.data_nodes.forwarding import pass_on  # Most members never need it.
@@ -391,17 +404,17 @@ class ServerNode:
         if view is None:
             return
         if self.lifecycle is not None:
-            self.member.awaits_version = True
+            self._awaits_version = True
             yield from self.lifecycle.await_version(self.member.request_timeout)
-            self.member.awaits_version = False
+            self._awaits_version = False
         if self.config.corruption_checks.at_start:
             yield from self.corruption_check.check_first()
         if self._restore is not None:
             yield from self._restore.hear_initial_members()
         wall_clock, boot = self._platform.wall_clock, self._platform.boot
-        if self.member.counts_downtime:
+        if self._counts_downtime:
             yield from count_downtime(self.member, wall_clock, boot)
-            self.member.counts_downtime = False
+            self._counts_downtime = False
         record_clocks(self.member, wall_clock, boot)  # Not earlier: it replaces the last run's reading.
         self.member.begin_serving()
         if self._restore is not None and self._platform.restorer is not None:
@@ -414,6 +427,22 @@ class ServerNode:
             self._backups.start()
         for ready in self.on_ready:
             ready()
+
+    def _why_unready(self) -> str:
+        """The step of the start for which clients wait."""
+        if self._counts_downtime:
+            return ENDS_EXPIRED_LEASES
+        if self.host.links.is_passive:
+            return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
+        if not self.group.leader:
+            return "this member has no state yet, and waits until it knows a leader"
+        if self._awaits_version:
+            return "this member waits a few seconds for all others to start, and to agree on a command version"
+        if self.member.is_bootstrapping:
+            return "this member waits until all others have started, and have looked for backups"
+        if self.member.is_learner:
+            return "this member catches up with the others, and waits until the leader lets it vote"
+        return "this member gets its state from the others, or compares it with theirs"
 
     # The end.
 

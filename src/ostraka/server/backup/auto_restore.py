@@ -78,7 +78,6 @@ class AutoRestore:
         self._failure: Problem | None = None
         self._next_attempt: Instant | None = 0  # None during an attempt.
         member.records.lost_backup = pending.saved_at
-        member.is_bootstrapping = True
         if pending.warning:  # At once, since an operator's command looks for it before it gives its order.
             member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", pending.warning))
 
@@ -110,7 +109,7 @@ class AutoRestore:
         restorer.end_bootstrap()
         host.report(_KEY, None)
         host.report(_WARNING_KEY, None)
-        member.is_bootstrapping = False
+        member.end_bootstrap()
 
     def _reports(self) -> dict[NodeId, float | None]:
         group = self._member.group

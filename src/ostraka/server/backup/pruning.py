@@ -80,7 +80,7 @@ class BackupPruning:
         if headroom >= needed_space(self._member):
             self._had_space_at = now
             return
-        self._member.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
+        self._member.space.live_size()  # A call starts the count of obsolete rows, whose result an attempt will need.
         if (headroom < 0 or now - self._had_space_at >= GRACE_PERIOD) and may_retry and not self._task.is_running:
             self._history_bytes, self._ignored_files = 0, self._recent_files
             self._task.start()

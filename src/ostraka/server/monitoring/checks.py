@@ -68,7 +68,9 @@ class Checks:
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         if "backup_disk" in member.host.problems:
             advice = f"give --backup-dir another disk; or {advice}"
-        if self._is_low("space disk", member.disk_headroom, warning_threshold(member, self._process_stats.volume)):
+        if self._is_low(
+            "space disk", member.space.disk_headroom, warning_threshold(member, self._process_stats.volume)
+        ):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
@@ -76,8 +78,8 @@ class Checks:
 
     def _quota(self) -> Problems:
         member = self._member
-        if not member.quota or not self._is_low(
-            "space quota", member.quota - member.size_in_use(), MIN_FREE_SHARE * member.quota
+        if not member.space.quota or not self._is_low(
+            "space quota", member.space.quota - member.space.size_in_use(), MIN_FREE_SHARE * member.space.quota
         ):
             self._prefixes.forget()
             return
@@ -90,7 +92,7 @@ class Checks:
         advice = (
             f"raise --quota-backend-bytes; or delete keys that you don't need, and drop the history with {commands}"
         )
-        if 2 * member.buckets.live_size() > member.live_size():
+        if 2 * member.buckets.live_size() > member.space.live_size():
             what = "its quota is nearly full, mostly with buckets"
             advice = "raise --quota-backend-bytes; or delete values or buckets, and run `ostraka defrag`"
         yield "space quota", Problem(what, advice)

@@ -71,9 +71,9 @@ class DenialLog:
         self._wall_clock: Final = wall_clock
         self._counts: dict[_Subject, _Count] = {}
         self._omitted = 0
-        member.denials = self
+        member.on_refusal.append(self.add)
 
-    def add(self, call: ServerCall, path: str, refusal: Refusal, request: Any, caller: Caller | None = None) -> None:
+    def add(self, call: ServerCall, path: str, refusal: Refusal, request: Any, caller: Caller | None) -> None:
         """Count a refused request, if it lacks a permission or a user.
 
         `request`: see `named_ranges`. `caller`: its user, if that is not the user of the call.

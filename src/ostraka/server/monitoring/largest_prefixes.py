@@ -70,7 +70,7 @@ class LargestPrefixes:
     def known(self) -> list[Prefix]:
         """The last result. If the size of the data has changed since, a search begins in the background."""
         member = self._member
-        if abs(member.size_in_use() - self._size) > MIN_SHARE * member.quota:
+        if abs(member.space.size_in_use() - self._size) > MIN_SHARE * member.space.quota:
             spawn(member.host, self._search(), key="largest prefixes")
         return self._found
 
@@ -80,7 +80,7 @@ class LargestPrefixes:
 
     def _search(self) -> Waits[None]:
         member = self._member
-        size = member.size_in_use()
+        size = member.space.size_in_use()
         mean_gap = size // SAMPLES + 1
         samples = defaultdict(list)
         gap = 0  # Bytes up to the next sample. It is random, since programs write their prefixes in turns.

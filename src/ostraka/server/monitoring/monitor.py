@@ -71,7 +71,7 @@ class Monitor:
         self._checks: Final = Checks(member, config.backups, process_stats)
         self._backlogs: Final = BacklogSampler(member)
         self._callers: Final = CallerSampler(member, process_stats)
-        self._slow: Final = SlowCallLog(member, config.slow_call_time, wall_clock)
+        self._slow: Final = SlowCallLog(member, wall_clock)
         self._denials: Final = DenialLog(member, wall_clock)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention
         self._sampled_at = self._led_at = member.host.clock.now()

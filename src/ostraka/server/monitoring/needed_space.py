@@ -21,7 +21,7 @@ SLACK: Final = 1.25  # A warning ends with this multiple of its headroom, so tha
 
 def snapshot_headroom(member: Member) -> int:
     """The free space on the table's volume. With --wal-dir, the log's volume may have much less."""
-    return max(member.host.store_free() - member.host.disk_margin, member.disk_headroom)
+    return max(member.host.store_free() - member.host.disk_margin, member.space.disk_headroom)
 
 
 def largest_snapshot(member: Member) -> int:
@@ -34,7 +34,7 @@ def largest_snapshot(member: Member) -> int:
 
 def data_limit(member: Member, snapshot: int, headroom: int) -> int:
     """The size of the data up to which a snapshot fits beside it. `snapshot`: its current size."""
-    return int((member.state_size() + headroom) / _with_snapshot(member, snapshot))
+    return int((member.space.state_size() + headroom) / _with_snapshot(member, snapshot))
 
 
 def _with_snapshot(member: Member, snapshot: int) -> float:
@@ -43,17 +43,17 @@ def _with_snapshot(member: Member, snapshot: int) -> float:
     The snapshot is assumed to keep its share of the data. With 12 GB, the limit is 6 GB if one group has all data, and
     9 GB if the largest has a third. Subtracting its current size would give too high a limit, since it grows, too.
     """
-    return 1 + snapshot / max(member.live_size(), snapshot, 1)
+    return 1 + snapshot / max(member.space.live_size(), snapshot, 1)
 
 
 def space_for_history(member: Member, snapshot: int) -> int:
     """The free space below which a node drops history, so that a snapshot of this size keeps fitting."""
-    return int(member.state_size() * (_with_snapshot(member, snapshot) / SHRINK_AT - 1))
+    return int(member.space.state_size() * (_with_snapshot(member, snapshot) / SHRINK_AT - 1))
 
 
 def warning_threshold(member: Member, volume: int) -> int:
     """The free space below which `doctor` calls a disk nearly full."""
-    return max(int(WARNING_SHARE * member.state_size()), min(WARNING_BYTES, volume // 20))
+    return max(int(WARNING_SHARE * member.space.state_size()), min(WARNING_BYTES, volume // 20))
 
 
 def needed_space(member: Member, for_history: int = 0, after_rewrite: bool = False) -> int:
@@ -63,8 +63,8 @@ def needed_space(member: Member, for_history: int = 0, after_rewrite: bool = Fal
     few changes would lose its backups, although it has no history worth dropping.
     `after_rewrite`: count obsolete rows as free space, and not as data.
     """
-    size = member.state_size()
-    obsolete = max(size - member.live_size(), 0) if after_rewrite else 0
+    size = member.space.state_size()
+    obsolete = max(size - member.space.live_size(), 0) if after_rewrite else 0
     # The other rules for history apply only once the data exceeds its headroom. No snapshot is larger than the data.
     needed = int(max(SLACK * (size - obsolete) - obsolete, SLACK * for_history))
     return max(needed - member.host.log.wal.retained_size(), 0)  # Retained segments yield to the data by themselves.

@@ -34,13 +34,12 @@ log.addHandler(logging.NullHandler())  # A program that embeds a member prints k
 class SlowCallLog:
     """Logs the slow calls of one node, and keeps them for its next report."""
 
-    def __init__(self, member: Member, threshold: Duration, wall_clock: Callable[[], int]) -> None:
+    def __init__(self, member: Member, wall_clock: Callable[[], int]) -> None:
         self._wall_clock: Final = wall_clock
         self._calls: list[SlowCall] = []
         self._logged: Final = Counter[Account]()
         self._omitted = 0
-        member.slow_call_time = threshold
-        member.on_slow_call = self._add
+        member.on_slow_call.append(self._add)
 
     def take(self) -> list[SlowCall]:
         """The calls since the last sample."""

@@ -135,19 +135,19 @@ class NodeCollector(Collector):
         return self.member.id in self.member.group.meta.members.learners
 
     def _state(self) -> Iterator[Metric]:
-        size = self.member.reported_size()
+        size = self.member.space.reported_size()
         yield _gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of the table's files.", size)
-        in_use = self.member.size_in_use()
+        in_use = self.member.space.size_in_use()
         yield _gauge(
             "etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the table's files that hold live data.", in_use
         )
         revision = self.member.access.state.revision
         yield _gauge("etcd_debugging_auth_revision", "Revision of the users and roles.", revision)
-        yield _gauge("etcd_server_quota_backend_bytes", "Bytes that the table may take.", self.member.capacity())
+        yield _gauge("etcd_server_quota_backend_bytes", "Bytes that the table may take.", self.member.space.capacity())
         yield _gauge(
             "ostraka_members_without_space",
             "Members without disk space: then puts are refused.",
-            len(self.member.full_members),
+            len(self.member.space.full_members),
         )
         overview: DatabaseStatus | None = None if self.member.failed else self.member.query(ReadStatus())
         if overview is not None:
@@ -204,7 +204,7 @@ class NodeCollector(Collector):
         counts = [([kind, level], by_kind[kind, level]) for kind in KINDS for level in levels]
         yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
         yield _gauge("ostraka_retained_log_bytes", "Log kept for lagging peers.", member.host.log.wal.retained_size())
-        yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
+        yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.space.disk_headroom)
         dropped = 0 if member.audit is None else member.audit.dropped
         yield _counter("ostraka_audit_lines_dropped_total", "Lines that are missing in the audit log.", dropped)
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]

@@ -245,8 +245,9 @@ class Rpc:
         if self.call.over:
             self.flow.account.abandoned += 1
             status = Status.CANCELLED
-        if took >= self.member.slow_call_time and self.call.unary is not None and self.member.on_slow_call:
-            self.member.on_slow_call(self, status, took)
+        if took >= self.member.slow_call_time and self.call.unary is not None:
+            for report in self.member.on_slow_call:
+                report(self, status, took)
 
 
 def size_of(reply: Reply) -> int:

@@ -7,6 +7,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api.packing import Packer
+from ostraka.database.access.users import Caller
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
@@ -24,6 +25,7 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, MethodStats, Pendin
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.keyspaces.copies import AwaitedCopies
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspaces, requires_leader
+from ostraka.server.rpc.space import Space
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
 from ostraka.translation.refusals import (
@@ -37,17 +39,14 @@ from ostraka.translation.refusals import (
     suspended,
 )
 from ostraka.transport.http2.headers import RequestHead
-from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.buckets import Buckets
     from ostraka.node.sharding.keyspaces import Keyspaces
     from ostraka.server.audit.log import AuditLog
-    from ostraka.server.monitoring.denials import DenialLog
     from ostraka.server.rpc.keyspaces.backups import StartBackup
     from ostraka.server.services.watch.service import Watch
 
-_SLOWED_WRITES: Final = 1000  # The writes that even the slowest rate admits while space returns.
 _DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
 _SERVED_IF_STALLED: Final = "/grpc.", "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
 _SERVED_BEFORE_RESTORE: Final = (
@@ -60,6 +59,10 @@ AWAITS_RESTORE: Final = (
 )
 
 
+CountRefusal = Callable[[Any, str, Refusal, Any, Caller | None], None]
+"""Gets a refused request's call, path and refusal, the request, and its user if that is not the user of the call."""
+
+
 class ServedBy(Enum):
     """The members that serve a call. Each value includes the earlier ones."""
 
@@ -69,31 +72,10 @@ class ServedBy(Enum):
     ALL = 3  # Members without a leader, although the call requires one.
 
 
-ENDS_EXPIRED_LEASES: Final = "this member starts, and deletes the keys that have expired since its last run"
-
-
 class Member:
     """One member of the cluster, or a data node."""
 
-    served: ServedKeyspaces  # All keyspaces. Set by `router_of`.
-    counts_downtime = False  # True from a program's start until the end of `downtime.count_downtime`.
-    awaits_version = False  # True during `MemberLifecycle.await_version`.
-    is_bootstrapping = False  # True until `backup.auto_restore` has ended.
-    is_stopping = False  # True once `stop` was called.
-    is_departing = False  # True just before its removal: see `services.cluster.departure`.
-    has_leader = True  # False if none was known for `leader_timeout`.
-    raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
-    disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
-    free_for_puts = 0  # The free bytes with which it accepts puts, even if it is full now: see `DiskSpaceMonitor`.
-    full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
-    page_cache_bytes = 0  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
-    slow_call_time: Duration = 0
-    # Gets each unary call that took at least that time, with its gRPC status and its duration.
-    on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
-    denials: DenialLog | None = None  # None: this member has no monitor.
-    audit: AuditLog | None = None  # None: without --audit-log.
-
-    call_object: Callable[..., object] | None = None  # Set by a program that embeds this member.
+    served: ServedKeyspaces  # All keyspaces. `router_of` sets it, since they need the complete member.
 
     def __init__(
         self,
@@ -105,33 +87,39 @@ class Member:
         leader_timeout: Duration,
         max_request_bytes: int,
         max_txn_ops: int,
-        state_size: Callable[[], int],
-        quota: int = 0,
-        max_learners: int = 1,
-        checks_additions: bool = True,
+        max_learners: int,
+        checks_additions: bool,
+        page_cache_bytes: int,
+        slow_call_time: Duration,
+        space: Space,
         keyspaces: Keyspaces,
         buckets: Buckets,
-        start_backup: StartBackup | None = None,
-        ready: bool = True,
-        call_last: Callable[[Callable[[], None]], object] | None = None,
+        start_backup: StartBackup | None,
+        ready: bool,
+        why_unready: Callable[[], str],
+        is_bootstrapping: bool,
+        open_audit_log: Callable[[Member], AuditLog | None],
+        call_last: Callable[[Callable[[], None]], object],
     ) -> None:
-        """`addresses`: each member's peer URL. `state_size`: bytes of the state's files."""
+        """`addresses`: each member's peer URL."""
         self.host: Final = host
         self.group: Final = group
         self.ready = ready  # True once this member has a state and is registered: then it serves clients.
+        self._why_unready: Final = why_unready
+        self.is_bootstrapping = is_bootstrapping  # True until `backup.auto_restore` has ended.
+        self.is_departing = False  # True just before its removal: see `services.cluster.departure`.
+        self.is_stopping = False  # True once `stop` was called.
+        self.has_leader = True  # False if none was known for `leader_timeout`.
         self.addresses: Final = addresses
         self.request_timeout: Final = request_timeout
         self.leader_timeout: Final = leader_timeout  # Streams that require a leader end after this time without one.
         self.max_request_bytes: Final = max_request_bytes
         self.max_message_bytes: Final = max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.max_txn_ops: Final = max_txn_ops
-        self.state_size: Final = state_size
-        self.quota: Final = quota  # Maximum size of the state in bytes; 0: none.
         self.max_learners = max_learners
         self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
-        self._quota_headroom = quota  # Bytes that requests may still add: see `measure_quota`.
-        self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
-        self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
+        self.page_cache_bytes = page_cache_bytes  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
+        self.space: Final = space
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -144,17 +132,22 @@ class Member:
         self.buckets = buckets
         self.awaited_copies: Final = AwaitedCopies(host, group, keyspaces, buckets)
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
+        self.slow_call_time = slow_call_time
+        # Called with each unary call that took at least that time, its gRPC status and its duration.
+        self.on_slow_call: Final[list[Callable[[Rpc, int, Duration], None]]] = []
+        self.on_refusal: Final[list[CountRefusal]] = []
         self.method_stats: Final[dict[str, MethodStats]] = {}  # The metrics of each gRPC method, by its path.
         self.records: Final = Records(host.timeline.name)  # `Monitor` fills them.
         self.internal_errors: Final = InternalErrors(host, self.method_stats)
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()
-        self.call_last: Final = call_last or host.clock.call_soon  # Runs a callback before this turn's sync.
+        self.call_last: Final = call_last  # Runs a callback before this turn's sync.
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
         self.gates: Final[Gates] = Gates(self)
+        self.audit: Final[AuditLog | None] = open_audit_log(self)  # None: without --audit-log.
 
     @property
     def failed(self) -> OstrakaError | None:
@@ -164,21 +157,7 @@ class Member:
     @property
     def unready(self) -> str:
         """The reason why this member does not serve clients yet; "" if it does."""
-        if self.ready:
-            return ""
-        if self.counts_downtime:
-            return ENDS_EXPIRED_LEASES
-        if self.host.links.is_passive:
-            return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
-        if not self.group.leader:
-            return "this member has no state yet, and waits until it knows a leader"
-        if self.awaits_version:
-            return "this member waits a few seconds for all others to start, and to agree on a command version"
-        if self.is_bootstrapping:
-            return "this member waits until all others have started, and have looked for backups"
-        if self.is_learner:
-            return "this member catches up with the others, and waits until the leader lets it vote"
-        return "this member gets its state from the others, or compares it with theirs"
+        return "" if self.ready else self._why_unready()
 
     @property
     def term(self) -> Epoch:
@@ -248,75 +227,20 @@ class Member:
             return NO_LEADER
         return None
 
-    def size_in_use(self) -> int:
-        """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
-        if not self.quota:
-            return min(self.state_size(), self.live_size())
-        # A flush can end at any moment. If the files were measured first, its rows would count in neither place.
-        return self.host.store.unflushed_size() + self.host.store.uncompressed_size(self.live_size)
-
-    def live_size(self) -> int:
-        """Bytes of the live data in the files."""
-        return self.keyspaces.live_size() + self.buckets.live_size() + self.group.live_size()
-
-    def reported_size(self) -> int:
-        """etcd's size of the database in bytes, which tools compare with the quota."""
-        return max(self.state_size(), self.size_in_use() if self.quota else 0)
-
-    def measure_quota(self) -> int:
-        """Compute the headroom in the quota, beside the data and the unanswered calls. Returns the size of the data."""
-        self.host.flusher.commit_tables()
-        used = self.size_in_use()
-        self._admitted = [(call, size) for call, size in self._admitted if not call.over]
-        self._quota_headroom = self.quota - used - sum([size for _, size in self._admitted])
-        return used
-
-    def lacks_space(self, call: ServerCall, size: int) -> bool:
-        """True if a call that adds this many bytes to the default keyspace must be refused."""
-        return self.exceeds_quota(call, size) or bool(self.full_members)
-
-    def buckets_lack_space(self, call: ServerCall, size: int) -> bool:
-        """The same for a change of a bucket."""
-        if not self.keyspaces.placer.has_data_nodes:
-            return self.lacks_space(call, size)
-        return self.may_lack_space() and self.buckets.lack_space(self.full_members)
-
-    def exceeds_quota(self, call: ServerCall, size: int) -> bool:
-        """True if the quota has no headroom for these bytes. Otherwise they count for it."""
-        if self.quota and not self.full_members and self.raises_alarms:
-            if size > self._quota_headroom:
-                for measure in self.on_quota_reached:
-                    measure(size)
-            if size > self._quota_headroom:
-                return True
-            self._quota_headroom -= size
-            self._admitted.append((call, size))
-        return False
-
-    def nears_limit(self, size: int) -> bool:
-        """True if these bytes would leave less headroom than other writes may take meanwhile."""
-        if not self.quota:
-            return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
-        return self._quota_headroom - size < min(self.quota // 8, self.host.flush_policy.flush_bytes)
-
-    def may_lack_space(self) -> bool:
-        """False if `lacks_space` would do nothing."""
-        return bool(self.full_members or self.quota or self.keyspaces.placer.placements.full_nodes)
-
-    def capacity(self) -> int:
-        """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""
-        return self.quota or self.state_size() + self.disk_headroom
-
-    def capacity_in_use(self) -> int:
-        return self.size_in_use() if self.quota else self.state_size()
-
-    def note_space(self, disk_headroom: int, full_members: tuple[NodeId, ...]) -> None:
-        """Take the result of a check of the disk. Puts are refused while any member is full."""
-        self.disk_headroom, self.full_members = disk_headroom, full_members
-
     def begin_serving(self) -> None:
         """Serve clients from now on."""
         self.ready = True
+
+    def end_bootstrap(self) -> None:
+        """No restore is awaited any more."""
+        self.is_bootstrapping = False
+
+    def begin_departure(self) -> None:
+        """Refuse new calls, since this member is about to be removed."""
+        self.is_departing = True
+
+    def cancel_departure(self) -> None:
+        self.is_departing = False
 
     def stop(self) -> None:
         """End all streams and waiting calls that would not end by themselves, since this member is about to stop."""
@@ -358,8 +282,8 @@ class Member:
 
         `call`: a `ServerCall`, or the simulator's replacement for one.
         """
-        if self.denials is not None:
-            self.denials.add(call, path, refusal, request)
+        for count in self.on_refusal:
+            count(call, path, refusal, request, None)
         if self.audit is not None:
             self.audit.refused(call, path, refusal, request, error)
 

@@ -275,7 +275,7 @@ class Buckets:
             return TOO_LARGE
         if isinstance(message, etcd.BucketChangeRequest):
             rpc.begin_write()
-            if _needs_space(message.operation) and member.buckets_lack_space(rpc.call, rpc.size):
+            if _needs_space(message.operation) and member.space.buckets_lack_space(rpc.call, rpc.size):
                 raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
         try:
             bucket = self._open_bucket(message.bucket)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from ostraka.api import etcd
@@ -18,11 +19,14 @@ NO_OBJECTS: Final = (
 class Objects:
     """The Objects service of one member."""
 
+    def __init__(self) -> None:
+        self.answer: Callable[[Rpc, etcd.ObjectCallRequest], object] | None = None  # The program sets it.
+
     def register(self, methods: Methods) -> None:
         methods.unary("/ostraka.v1.Objects/Call", self.call)
 
     def call(self, rpc: Rpc, request: etcd.ObjectCallRequest) -> object:
         member = rpc.member
-        if member.call_object is None:
+        if self.answer is None:
             return (member.access.identity_refusal(rpc.call) if member.access.enabled else None) or NO_OBJECTS
-        return member.call_object(rpc, request)
+        return self.answer(rpc, request)

@@ -41,7 +41,9 @@ from ostraka.server.services.watch.service import PATH
 from ostraka.transport.http2.server import Router
 
 
-def router_of(member: Member, pass_on: PassOn, progress_interval: Duration, limits: WatchLimits | None) -> Router:
+def router_of(
+    member: Member, objects: Objects, pass_on: PassOn, progress_interval: Duration, limits: WatchLimits | None
+) -> Router:
     """Make the member's keyspaces, and route every method to its handler. The last two arguments are for watches."""
     methods = Methods(member)
     if member.group.byzantine:
@@ -55,7 +57,7 @@ def router_of(member: Member, pass_on: PassOn, progress_interval: Duration, limi
     member.served = ServedKeyspaces(default, partial(ShardedKeyspace, member))
     methods.stream(PATH, lambda rpc: rpc.keyspace.watch.open(rpc.call))
     keys = (KV(member), Transactions(member), History(), Routing())
-    data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member), Objects())
+    data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member), objects)
     waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Joining(member), Maintenance(member, pass_on), Hashing(), Snapshots(member))
     others = (Auth(member), NodesService(member), Health(member), Monitoring(member), Reflection())

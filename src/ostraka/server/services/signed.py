@@ -134,9 +134,9 @@ class Signed:
         replies = done.replies if isinstance(done, BatchDone) else (reply,)
         caller = self.member.access.state.caller_with(request.signature[:KEY_BYTES])
         for part, result in zip(commands_in(command), replies, strict=False):
-            if result == _DENIED and self.member.denials is not None:
-                method = f"Signed/{type(part).__name__}"
-                self.member.denials.add(rpc.call, method, refusal_of(PERMISSION_DENIED), part, caller)
+            if result == _DENIED:
+                for count in self.member.on_refusal:
+                    count(rpc.call, f"Signed/{type(part).__name__}", refusal_of(PERMISSION_DENIED), part, caller)
 
     def _is_of_outsider(self, request: Request) -> bool:
         """True for a request that would only fill the log. With an empty one, a deleted user learns an outcome."""
@@ -174,7 +174,11 @@ class Signed:
         for command in batch:
             if type(command) is Txn and (refused := txn_error(command, member.max_txn_ops)) is not None:
                 raise CallRefused(refused.failure, refused.detail)
-        if member.may_lack_space() and any(map(_adds_data, batch)) and member.lacks_space(rpc.call, rpc.size):
+        if (
+            member.space.may_lack_space()
+            and any(map(_adds_data, batch))
+            and member.space.lacks_space(rpc.call, rpc.size)
+        ):
             raise CallRefused(NO_SPACE)
 
     def _signed(self, reply: bytes, statement: bytes) -> bytes:

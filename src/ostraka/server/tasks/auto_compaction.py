@@ -194,4 +194,4 @@ class AutoCompaction:
     def _is_short_of_space(self) -> bool:
         if self._member.group.query(ReadStatus()).full_members:
             return True
-        return self._member.capacity_in_use() > FULL_RATIO * self._member.capacity()
+        return self._member.space.capacity_in_use() > FULL_RATIO * self._member.space.capacity()

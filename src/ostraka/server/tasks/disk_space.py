@@ -141,7 +141,7 @@ class DiskSpaceMonitor:
         self._member.host.free_disk_bytes = lambda: self._free() - self._recovered_free
         self._member.host.disk_margin = self._recovered_free
         self._member.host.log.on_growth = self._grow_reserve
-        self._member.on_quota_reached.append(self._check_request)
+        self._member.space.on_quota_reached.append(self._check_request)
         self._task.start()
 
     def is_sweeping(self) -> bool:
@@ -176,14 +176,14 @@ class DiskSpaceMonitor:
         """Rewrite the files if that frees a noticeable part of them. Wait for it, unless the disk is full."""
         member, clock = self._member, self._member.host.clock
         deadline = clock.now() + MAX_REWRITE_WAIT
-        if member.state_size() > (1 + MAX_OBSOLETE_RATIO) * member.live_size():
+        if member.space.state_size() > (1 + MAX_OBSOLETE_RATIO) * member.space.live_size():
             self.return_space()
             while self.is_returning_space() and self.headroom() and clock.now() < deadline:
                 yield Pause(MIN_CHECK_INTERVAL)
 
     def headroom_beyond_puts(self) -> int:
         """The free bytes beyond the margin that puts need. Negative if puts are refused, or may soon be."""
-        return self._free_after_backups() - self._member.free_for_puts
+        return self._free_after_backups() - self._member.space.free_for_puts
 
     def headroom(self) -> int:
         """The bytes by which the data can grow. Retained segments count as free, since they are deleted meanwhile."""
@@ -196,13 +196,13 @@ class DiskSpaceMonitor:
     def missing_in_quota(self) -> int:
         """The same for the quota, without compression."""
         member = self._member
-        if not member.quota:
+        if not member.space.quota:
             return 0
         needed, used_then = self._refused
-        target = member.quota * _QUOTA_RECOVERY_RATIO
+        target = member.space.quota * _QUOTA_RECOVERY_RATIO
         # The refused request is forgotten once the data has shrunk: see `_measure_quota`.
         target = max(target - needed, min(target, used_then * _QUOTA_RECOVERY_RATIO))
-        return max(member.size_in_use() - int(target), 0)
+        return max(member.space.size_in_use() - int(target), 0)
 
     def _free_after_backups(self) -> int:
         return self._free() + self._member.store_readers.lent()
@@ -214,7 +214,8 @@ class DiskSpaceMonitor:
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
         size, limit = entry.size(), self.min_free // _CHECKS_PER_MIN_FREE
-        if quota := self._member.quota:  # Other members admit writes, too, and `ignore_value` repeats a whole value.
+        # Other members admit writes, too, and `ignore_value` repeats a whole value.
+        if quota := self._member.space.quota:
             size = max(size, sum([len(change.new.value) for change in outcome.changes if change.new is not None]))
             limit = min(limit, quota // _CHECKS_PER_QUOTA)
         self._applied_bytes += size
@@ -226,12 +227,12 @@ class DiskSpaceMonitor:
         """Accept puts at once when a client clears NOSPACE at any member. The next check finds members still full."""
         cleared = [notice.kind for notice in outcome.notices if isinstance(notice, SetAlarm) and not notice.raised]
         if AlarmKind.NOSPACE in cleared:
-            self._member.note_space(self._member.disk_headroom, ())
+            self._member.space.note_disk(self._member.space.disk_headroom, ())
 
     def _check_request(self, size: int) -> None:
         """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
-        used = self._member.measure_quota()
-        if used + size > self._member.quota:
+        used = self._member.space.measure_quota()
+        if used + size > self._member.space.quota:
             self._note_full_quota(size, used)
             self._task.start()
 
@@ -243,24 +244,26 @@ class DiskSpaceMonitor:
         member = self._member
         overview: DatabaseStatus = member.group.query(ReadStatus())
         full = tuple([node for kind, node in overview.alarms if kind == AlarmKind.NOSPACE])
-        member.store_readers.check(self._free(), member.free_for_puts, int(self.min_free * _ABORT_GAIN))
+        member.store_readers.check(self._free(), member.space.free_for_puts, int(self.min_free * _ABORT_GAIN))
         headroom = self.headroom()
         keyspaces = member.keyspaces
-        member.raises_alarms = keyspaces.is_member
-        is_raised = member.id in overview.full_members if member.raises_alarms else self._was_raised
+        # A data node raises no alarm, and only reports its lack of space.
+        is_raised = member.id in overview.full_members if keyspaces.is_member else self._was_raised
         if self._was_raised and not is_raised:  # A client may have cleared it.
             self._refused = 0, 0
         self._was_raised = is_raised
         reason = self._why_full(is_raised)
-        member.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
+        member.space.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
         member.host.store.free_held_space(reason != "")
         keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
-        if member.quota:
+        if member.space.quota:
             keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
-        if not member.raises_alarms:
+        if not keyspaces.is_member:
             is_raised = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.
-        member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not is_raised else ())
+        if not overview.puts_refused:
+            full = (member.id,) if reason and not is_raised else ()
+        member.space.note_disk(headroom, full)
         is_low = self._free() < self._recovered_free + self._reserve
         self._must_return_space = self._must_return_space or reason != "" or is_low
         self._note_removals()
@@ -290,8 +293,8 @@ class DiskSpaceMonitor:
 
     def _is_mostly_dead(self) -> bool:
         """True if a rewrite would free more than it writes. RocksDB alone keeps deleted rows while no writes come."""
-        size = self._member.state_size()
-        return size > 2 * self.min_free and size > 2 * self._member.live_size()
+        size = self._member.space.state_size()
+        return size > 2 * self.min_free and size > 2 * self._member.space.live_size()
 
     def _note_removals(self) -> None:
         """The removed copy of a range keeps its space until the files are compacted, as compacted history does."""
@@ -299,7 +302,7 @@ class DiskSpaceMonitor:
         before, self._removals = self._removals, sum([keyspace.removals() for keyspace in member.keyspaces.open()])
         if self._removals > before:
             self._compacted = -1
-            if member.quota and member.size_in_use() > member.quota // 2:
+            if member.space.quota and member.space.size_in_use() > member.space.quota // 2:
                 self.return_space()
 
     def _change_alarm(self, reason: str) -> Waits[None]:
@@ -314,15 +317,15 @@ class DiskSpaceMonitor:
 
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its headroom."""
-        quota = self._member.quota
-        size = self._member.capacity_in_use()
+        quota = self._member.space.quota
+        size = self._member.space.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _headroom_in_files(self) -> int:
         """This node's headroom, as bytes of files. They are compressed, and a quota counts the uncompressed data."""
         member = self._member
-        size, free_bytes = self._space(member.disk_headroom)
-        return free_bytes * member.live_size() // size if member.quota and size else free_bytes
+        size, free_bytes = self._space(member.space.disk_headroom)
+        return free_bytes * member.space.live_size() // size if member.space.quota and size else free_bytes
 
     def _sweep(self) -> Waits[None]:
         """Remove all compacted rows of the history now, without the pauses of `sweeper`."""
@@ -356,7 +359,7 @@ class DiskSpaceMonitor:
         """The reason why there is no space, or "". `was_full`: there was none before."""
         # Lent space returns in a moment, since its backups were just aborted. Until then, flushes must still fit.
         free = min(self._free_after_backups(), self._free() + self.min_free // 2)
-        quota = self._member.quota
+        quota = self._member.space.quota
         needed = self._free_for_recovery() if was_full else self.min_free
         if free < needed:
             recovered = max(self._recovered_free, needed) >> 20
@@ -380,7 +383,7 @@ class DiskSpaceMonitor:
     def _may_count_old_data(self) -> bool:
         """A follower that replays the log passes through sizes that the cluster has left behind."""
         member = self._member
-        is_follower = member.raises_alarms and member.group.role != "leader"
+        is_follower = member.keyspaces.is_member and member.group.role != "leader"
         return is_follower and not self._has_caught_up and not self._refused[0]
 
     def _catch_up(self) -> Waits[None]:
@@ -403,12 +406,12 @@ class DiskSpaceMonitor:
     def _measure_quota(self) -> int:
         """Update the headroom in the quota. Returns the size of the data."""
         member, host = self._member, self._member.host
-        used = member.measure_quota()
+        used = member.space.measure_quota()
         if host.clock.now() < self._held_until:
             used = max(used, self._refused[1])
         elif used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
             self._refused = 0, 0
-        if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA:
+        if host.store.unflushed_size() > member.space.quota // _FLUSHES_PER_QUOTA:
             spawn(host, Wait(host.flusher.flush), key="flush for quota")
         return used
 

@@ -29,8 +29,8 @@ class DroppableHistory:
     def size_in_files(self) -> int:
         """The same after compression."""
         member = self._member
-        files = member.live_size()
-        return min(self.size * files // max(member.host.store.uncompressed_size(member.live_size), 1), files)
+        files = member.space.live_size()
+        return min(self.size * files // max(member.host.store.uncompressed_size(member.space.live_size), 1), files)
 
     def drop(self, share: float, on_dropped: OnDropped) -> Waits[None]:
         """Compact this part of each keyspace's history, the oldest first. Raises OstrakaError."""

@@ -76,7 +76,7 @@ class EarlyCompaction:
         self._task: Final = Task(member.host, self._compact)
         self._is_full = False
         self._last_drop: _Shortage | None = None  # The state before the last compaction since the node became full.
-        self._lowest = member.capacity_in_use()  # The lowest size since the last compaction.
+        self._lowest = member.space.capacity_in_use()  # The lowest size since the last compaction.
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
         self._kept_size = 0  # The size of the data at that time.
@@ -92,9 +92,10 @@ class EarlyCompaction:
         member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
 
     def _count(self, entry: Entry, outcome: Outcome) -> None:
-        if self._headroom is None and not self._member.quota:
+        space = self._member.space
+        if self._headroom is None and not space.quota:
             return
-        if self._bytes > (self._member.quota or self._member.disk_headroom) // 4:  # Older writes count less and less.
+        if self._bytes > (space.quota or space.disk_headroom) // 4:  # Older writes count less and less.
             counts = self._revisions, self._changes, self._replacing, self._bytes
             self._revisions, self._changes, self._replacing, self._bytes = [count // 2 for count in counts]
         revision = 0
@@ -146,15 +147,15 @@ class EarlyCompaction:
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
         member = self._member
-        used, now = member.capacity_in_use(), member.host.clock.now()
-        capacity = member.capacity()
+        used, now = member.space.capacity_in_use(), member.host.clock.now()
+        capacity = member.space.capacity()
         self._is_full = is_full
         if self.prune_backups is not None:
             self._recent_files.measure(self._disk.headroom_beyond_puts())
         if not is_full:
             self._last_drop = None
-        is_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
-        has_two_states = not member.quota and self._has_two_states(now)
+        is_small = not member.space.quota and used < self._disk.min_free  # Then other files have filled the disk.
+        has_two_states = not member.space.quota and self._has_two_states(now)
         self._is_tight = used > capacity // 2 and not (is_full or is_small or has_two_states)
         self._follow_compactions(used, capacity, now)
         if self._keeps_snapshot_headroom() and not self._has_two_states(now) and self._is_allowed():
@@ -188,7 +189,7 @@ class EarlyCompaction:
 
     def _lasting_capacity(self) -> int:
         """The capacity once the recent files are gone."""
-        return self._member.quota or self._member.capacity() + self._recent_files.size
+        return self._member.space.quota or self._member.space.capacity() + self._recent_files.size
 
     def _is_outrun_by_writes(self, used: int, now: Instant) -> bool:
         """True if writes would fill the headroom within `FULL_RETENTION`. Other programs' files don't count."""
@@ -199,7 +200,7 @@ class EarlyCompaction:
     def _compact(self) -> Waits[None]:
         kept, since = self._kept, self._kept_since
         self._kept = {}
-        self._lowest = self._member.capacity_in_use()
+        self._lowest = self._member.space.capacity_in_use()
         self._disk.return_space()  # Another node may have compacted first.
         if self._is_full:
             yield from self._end_shortage(kept, since)
@@ -210,7 +211,7 @@ class EarlyCompaction:
         """Compact before the node is full, unless that would gain little space."""
         member = self._member
         history = yield from measure_history(member, kept)
-        freeable = history.size if member.quota else history.size_in_files()
+        freeable = history.size if member.space.quota else history.size_in_files()
         if self._wanted_gain(freeable):
             yield from self._await_backups()
         if gain := self._wanted_gain(freeable):
@@ -218,7 +219,7 @@ class EarlyCompaction:
 
     def _wanted_gain(self, freeable: int) -> float:
         """The bytes of history to drop. 0: the node has headroom or is full, or the history would gain it little."""
-        used = self._member.capacity_in_use()
+        used = self._member.space.capacity_in_use()
         headroom = max(self._lasting_capacity() - used, 0)
         if self._is_full or headroom >= used or freeable <= MIN_GAIN * headroom:
             return 0
@@ -236,8 +237,8 @@ class EarlyCompaction:
         on_disk, in_quota = disk.missing_on_disk(), disk.missing_in_quota()
         share = max(on_disk / max(history.size_in_files(), 1), in_quota / max(history.size, 1))
         if self._is_full and 0 < share <= 1:
-            extra = REWRITE_GAIN * member.live_size() / max(history.size_in_files(), 1)
-            before = _Shortage(on_disk, member.state_size())
+            extra = REWRITE_GAIN * member.space.live_size() / max(history.size_in_files(), 1)
+            before = _Shortage(on_disk, member.space.state_size())
             yield from self._drop(history, share + extra, since)
             self._last_drop = before if self._is_full else None
             yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its reply.
@@ -248,14 +249,15 @@ class EarlyCompaction:
         """Let older backups go first. This is the last step before a decision, which needs the new figures."""
         if self.prune_backups is not None:
             yield from self.prune_backups(for_history, self._recent_files)
-            self._member.disk_headroom = self._disk.headroom()
+            space = self._member.space
+            space.note_disk(self._disk.headroom(), space.full_members)
 
     def _is_freed_space_taken(self) -> bool:
         """True if the disk has gained little from the last compaction. Another program would take the rest, too."""
         before = self._last_drop
         if before is None or not before.missing:
             return False
-        freed = before.size - self._member.state_size()
+        freed = before.size - self._member.space.state_size()
         return before.missing - self._disk.missing_on_disk() <= max(freed // 2, 0)
 
     def _drop(self, history: DroppableHistory, share: float, since: Instant) -> Waits[None]:
@@ -270,6 +272,6 @@ class EarlyCompaction:
         member, timeline, now = self._member, self._member.host.timeline, self._member.host.clock.now()
         if now >= self._next_report:
             self._next_report = now + REPORT_INTERVAL
-            share = member.capacity_in_use() / max(member.capacity(), 1)
+            share = member.space.capacity_in_use() / max(member.space.capacity(), 1)
             what = f"{timeline.name(member.id)} uses {share:.0%} of its space, and compacts early: {consequence}"
             timeline.record("compaction", f"{what}. To keep more, add space", warning=True)

@@ -36,9 +36,9 @@ class RecentFiles:
     def measure(self, headroom_beyond_puts: int) -> None:
         """Called after each check of the disk."""
         member, peaks = self._member, self._peaks
-        used = member.state_size()
+        used = member.space.state_size()
         data = used + member.host.store.unflushed_size()
-        latest = _Sample(member.host.clock.now(), used + member.disk_headroom, data)
+        latest = _Sample(member.host.clock.now(), used + member.space.disk_headroom, data)
         while peaks and peaks[-1].capacity <= latest.capacity:
             peaks.pop()
         while peaks and self._has_expired(peaks[0], latest):
@@ -48,5 +48,5 @@ class RecentFiles:
         self.size = peaks[0].capacity - latest.capacity if headroom_beyond_puts >= 0 else 0
 
     def _has_expired(self, peak: _Sample, latest: _Sample) -> bool:
-        has_grown = latest.data - peak.data > self._max_growth * max(self._member.disk_headroom, 1)
+        has_grown = latest.data - peak.data > self._max_growth * max(self._member.space.disk_headroom, 1)
         return has_grown or latest.time - peak.time >= GRACE_PERIOD

@@ -76,11 +76,11 @@ class SnapshotHeadroom:
         """The bytes that writers may add until space returns. None: they need not wait for that."""
         if not self._task.is_running or self._is_futile:
             return None
-        return max(self._limit - self._member.state_size(), int(MIN_GROWTH * self._limit))
+        return max(self._limit - self._member.space.state_size(), int(MIN_GROWTH * self._limit))
 
     def check(self, may_compact: bool) -> None:
         member = self._member
-        used = member.state_size()
+        used = member.space.state_size()
         self._lowest = min(self._lowest, used)
         if used <= self._disk.min_free:
             return
@@ -88,7 +88,7 @@ class SnapshotHeadroom:
         if not may_compact:
             return
         # The limit is at least half of `used + disk_headroom`. Well below that, the groups need not be measured.
-        if self._task.is_running or not self._old_enough or used <= SHRINK_AT * (used + member.disk_headroom) / 2:
+        if self._task.is_running or not self._old_enough or used <= SHRINK_AT * (used + member.space.disk_headroom) / 2:
             return
         if not (snapshot := largest_snapshot(member)):
             return
@@ -126,7 +126,7 @@ class SnapshotHeadroom:
         try:
             # The next attempt needs a growth of MIN_GROWTH. If this one ended just below SHRINK_AT, the next would
             # begin well above it, with too little space left for writes.
-            if member.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
+            if member.space.live_size() > (SHRINK_AT - MIN_GROWTH) * self._limit:
                 yield from self._compact()
                 yield Pause(SETTLING_TIME)  # A local replica may apply the compaction after its reply.
                 yield from self._disk.await_space()
@@ -137,13 +137,13 @@ class SnapshotHeadroom:
             self._retry_at = self._tried_revisions = 0
         else:
             self._retry_at = clock.now() + max(RETRY_INTERVAL, RETRY_FACTOR * (clock.now() - began))
-        self._lowest = member.state_size()
+        self._lowest = member.space.state_size()
 
     def _compact(self) -> Waits[None]:
         """Drop the same part of each keyspace's history."""
         member = self._member
         yield Wait(member.host.flusher.flush)  # Only files have a known size.
-        size = member.live_size()
+        size = member.space.live_size()
         history = yield from measure_history(member, self._old_enough)
         freeable = history.size_in_files()
         self._is_futile = size - freeable >= self._limit

@@ -163,7 +163,7 @@ def test_limits_and_full_disks_are_those_of_the_default_keyspace():
     many = etcd.TxnRequest(success=[{"request_range": GET}] * 3)
     for path, request in ((PUT, large), (TXN, many), (PUT, etcd.PutRequest(value=b"v")), (RANGE, etcd.RangeRequest())):
         assert world.sharded(path, request) == world.end(path, request)
-    world.member.full_members = (OTHER,)
+    world.member.space.full_members = (OTHER,)
     writing = etcd.TxnRequest(success=[{"request_put": SET}])
     commit = etcd.CommitRequest(request=REQUEST_ID, writes=[{"key": b"k"}])
     for path, request in ((PUT, SET), (TXN, writing), (COMMIT, commit)):
@@ -173,9 +173,9 @@ def test_limits_and_full_disks_are_those_of_the_default_keyspace():
 
 def test_the_quota_includes_the_data_of_keyspaces(world):
     world.state_size = 1 << 30
-    before = world.member.size_in_use()
+    before = world.member.space.size_in_use()
     world.sharded(PUT, etcd.PutRequest(key=b"k", value=bytes(50_000)))
-    assert world.member.size_in_use() > before + 50_000
+    assert world.member.space.size_in_use() > before + 50_000
 
 
 @pytest.mark.parametrize(

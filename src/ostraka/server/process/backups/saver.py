@@ -106,7 +106,7 @@ class ScheduledBackups:
         """`needed`: the free bytes beyond the margin that puts need."""
         member, config = self._listener.member, self._config
         for_merges = max(free_bytes(config.data_dir) - member.host.store_free(), 0)
-        margin = member.free_for_puts + for_merges
+        margin = member.space.free_for_puts + for_merges
         return MemberSpace(
             tuple([str(directory.absolute()) for directory in config.directories]), margin, margin + needed
         )

@@ -55,7 +55,7 @@ class Departures:
             return
         self._refuses_until = member.host.clock.now() + member.request_timeout
         if not member.is_departing:
-            member.is_departing = True
+            member.begin_departure()
             spawn(member.host, self._serve_again())
         if all(pending.rpc.call.path == _REMOVAL for pending in member.pending_calls):
             self._send(sender, is_answer=True)
@@ -64,4 +64,4 @@ class Departures:
         """The removal may fail, and its sender may crash. So the refusal ends automatically."""
         while (left := self._refuses_until - self._member.host.clock.now()) > 0:
             yield Pause(left)
-        self._member.is_departing = False
+        self._member.cancel_departure()

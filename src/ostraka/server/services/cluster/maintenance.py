@@ -179,7 +179,7 @@ class Maintenance:
         raises = request.action == etcd.AlarmRequest.ACTIVATE
         if request.action == etcd.AlarmRequest.GET:
             # A client whose put was just refused finds the alarm, even if that is not committed yet.
-            raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, node) for node in member.full_members]})
+            raised = sorted({*overview.alarms, *[(AlarmKind.NOSPACE, node) for node in member.space.full_members]})
             return header + _alarms([entry for entry in raised if request.alarm in (0, entry[0])])
         if request.action not in etcd.AlarmRequest.AlarmAction.values() or request.alarm not in {0, *AlarmKind}:
             return _UNKNOWN_ALARM
@@ -196,7 +196,7 @@ class Maintenance:
         if isinstance(done, Failure):
             return done
         if not isinstance(done, AlarmSet):  # Accept puts at once. `DiskSpaceMonitor` does so only for a `SetAlarm`.
-            member.note_space(member.disk_headroom, ())
+            member.space.note_disk(member.space.disk_headroom, ())
         revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
         return member.packer.header(revision) + _alarms([alarm] if raises or found else [])
 

@@ -113,7 +113,7 @@ class DefaultKeyspace(ServedKeyspace):
         if not request.client or (is_streamed and number < 1):
             raise CallRefused(NO_SESSION)
         self._require_version()
-        if needs_space(command) and self.member.lacks_space(rpc.call, rpc.size):
+        if needs_space(command) and self.member.space.lacks_space(rpc.call, rpc.size):
             raise CallRefused(NO_SPACE)
         if is_streamed:
             request = replace(request, number=number, acked=number - 1)
@@ -139,7 +139,7 @@ class DefaultKeyspace(ServedKeyspace):
                 raise CallRefused(NO_TRANSACTIONS_YET, error="NotExecuted")
 
     def lacks_space(self, rpc: Rpc, size: int) -> bool:
-        return self.member.lacks_space(rpc.call, size)
+        return self.member.space.lacks_space(rpc.call, size)
 
     def table_of(self, key: bytes) -> TableView | None:
         return self.member.group.table
@@ -238,11 +238,11 @@ class DefaultKeyspace(ServedKeyspace):
     def status(self, rpc: Rpc) -> Steps[KeyspaceStatus]:
         yield from catch_up_briefly(rpc)
         member = self.member
-        revision, log, size = member.read(ReadStatus()).revision, member.group.status(), member.reported_size()
-        in_use = min(size, member.size_in_use()) if member.quota or size > _SMALL_STATE_BYTES else size
+        revision, log, size = member.read(ReadStatus()).revision, member.group.status(), member.space.reported_size()
+        in_use = min(size, member.space.size_in_use()) if member.space.quota or size > _SMALL_STATE_BYTES else size
         errors = [f"ostraka: {self.lag()}, so its revision may be too low"] if self.lag() else []
         return KeyspaceStatus(
-            revision, log.leader, log.commit, member.group.applied, size, in_use, member.capacity(), errors
+            revision, log.leader, log.commit, member.group.applied, size, in_use, member.space.capacity(), errors
         )
 
     def members(self, rpc: Rpc, linearizable: bool) -> Steps[list[MemberInfo] | None]:

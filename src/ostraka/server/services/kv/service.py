@@ -126,7 +126,7 @@ class KV:
             if prefetcher is not None and prefetcher.is_cold(rpc.call.connection.now):
                 return after_loading(prefetcher, rpc, command, partial(keyspace.query, rpc, command, serializable))
             return keyspace.query(rpc, command, serializable)
-        if member.may_lack_space() and has_puts(command) and rpc.keyspace.lacks_space(rpc, rpc.size):
+        if member.space.may_lack_space() and has_puts(command) and rpc.keyspace.lacks_space(rpc, rpc.size):
             return NO_SPACE
         rpc.check_size()
         return rpc.keyspace.kv.write(rpc, command)

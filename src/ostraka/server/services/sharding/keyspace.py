@@ -131,9 +131,9 @@ class ShardedKeyspace(ServedKeyspace):
     def lacks_space(self, rpc: Rpc, size: int) -> bool:
         member, keyspace = self.member, self._opened.keyspace
         placer = member.keyspaces.placer
-        if member.quota and not placer.can_move(keyspace) and member.exceeds_quota(rpc.call, size):
+        if member.space.quota and not placer.can_move(keyspace) and member.space.exceeds_quota(rpc.call, size):
             return True
-        return placer.lacks_space(keyspace, member.full_members)
+        return placer.lacks_space(keyspace, member.space.full_members)
 
     def table_of(self, key: bytes) -> TableView | None:
         now = self._opened.snapshot_now()
@@ -319,7 +319,7 @@ class ShardedKeyspace(ServedKeyspace):
         local, size = ledger.local(), sum(sizes.values())
         index = ledger.seen if local is None else local.group.applied
         leader = ledger.leader if self._ledger in sizes else 0
-        capacity = size + max(member.capacity() - member.reported_size(), 0)
+        capacity = size + max(member.space.capacity() - member.space.reported_size(), 0)
         return KeyspaceStatus(ledger.revision, leader, index, index, size, size, capacity, self._silent(groups, sizes))
 
     def members(self, rpc: Rpc, linearizable: bool) -> Steps[list[MemberInfo] | None]:

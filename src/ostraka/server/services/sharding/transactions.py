@@ -48,7 +48,7 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
         return NO_TRANSACTIONS_YET
     if 0 < request.revision < rpc.sharded.first_revision:
         return EARLIER_KEYSPACE
-    if rpc.member.may_lack_space():
+    if rpc.member.space.may_lack_space():
         puts = [write for write in request.writes if isinstance(write, Write) and write.value is not None]
         size = sum([len(put.key) + len(bytes_of(put.value)) for put in puts])
         if puts and rpc.keyspace.lacks_space(rpc, size):

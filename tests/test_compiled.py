@@ -33,7 +33,7 @@ import hashlib
 import ostraka
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
-from ostraka.simulation.tools.trace import Digest
+from ostraka.simulation.trace import Digest
 from ostraka.simulation.cluster.world import World
 
 print("compiled" if ostraka.is_compiled() else "source")

@@ -20,7 +20,7 @@ from ostraka.database.mvcc import encode_change_id, next_header
 from ostraka.database.state import STATE_KEY, DatabaseState
 from ostraka.harness.cluster import Cluster
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.families import Families

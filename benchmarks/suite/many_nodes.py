@@ -22,7 +22,7 @@ from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.model.requests import Request
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.node.placement.planner import first_nodes
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.simulation.cluster import base

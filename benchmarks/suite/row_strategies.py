@@ -20,8 +20,8 @@ from ostraka.database.commands import Put
 from ostraka.database.rows.indexed import FIRST_UNINDEXED
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.node.group import TABLE_CACHE_BYTES
-from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table import rocks_store
 
 PUTS_PER_COMMIT = 200

@@ -37,7 +37,7 @@ from benchmarks.ordinary.running import Meter, flush, run_service
 from benchmarks.ordinary.verdict import Run
 from ostraka.client import Client, Put
 from ostraka.model.ids import SECOND
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.server.process import platform
 from ostraka.storage.sqlite.store import SqliteStore
 from ostraka.storage.table import rocks_library

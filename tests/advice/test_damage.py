@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.consensus.shared import log_recovery
 from ostraka.model.placement import OPTIONAL_SETTINGS
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
+from ostraka.node.basics.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVICE
 from ostraka.storage.table.damage import mark_damaged
 from tests.advice.recovery import recover

@@ -11,7 +11,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import free_ports
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.server.process import platform
 from tests.server.machines import Machines, add_member, keyspace_on, new_url, ostraka, until
 

@@ -21,7 +21,7 @@ from ostraka.backup.etcd_file.contents import newest_pairs, open_backup
 from ostraka.backup.saving.export import backup, read_state
 from ostraka.cli.__main__ import main
 from ostraka.errors import AlreadyExists
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.node.flushing import Flusher
 from ostraka.server.process import platform
 from ostraka.storage.log.log_directory import DirectoryFiles

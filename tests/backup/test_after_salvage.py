@@ -25,7 +25,7 @@ from ostraka.errors import Refused
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request, pack
-from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
+from ostraka.node.basics.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.recipes import Queue, Saga
 from ostraka.server.process import platform
 from ostraka.sharding.commands import ALL_KEYS, KeyRange

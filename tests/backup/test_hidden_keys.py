@@ -8,7 +8,7 @@ from ostraka.cli.__main__ import main
 from ostraka.database import commands as c
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.stores import open_store
 from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.backup.data_directories import write

@@ -39,7 +39,7 @@ from ostraka.database.rows.deferred import FIRST_ORIGINAL
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.stores import open_reader, open_store
 from ostraka.storage.table import rocks_read_only
 from ostraka.storage.table.table import STORE_DIRECTORY

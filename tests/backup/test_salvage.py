@@ -18,7 +18,7 @@ from ostraka.database.deletions import steps
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption, Refused
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.node.basics.state_location import APPLIED, Descriptor
 from ostraka.storage.log.segment import read_undamaged
 from ostraka.storage.salvage.manifest import read_versions
 from ostraka.storage.table.damage import mark_damaged

@@ -110,7 +110,7 @@ OTHER_BYTES = {
     "database/cluster/consent.py": {b"late"},
     "database/execution/byzantine.py": {b"raise", b"compact"},
     "database/state.py": {b"compacted"},
-    "node/snapshots/state_location.py": {b"d", b"g"},  # The prefixes of whole tables.
+    "node/basics/state_location.py": {b"d", b"g"},  # The prefixes of whole tables.
     "server/joining/restore.py": {b"key"},
     "sharding/groups/shard.py": {b"a"},
 }

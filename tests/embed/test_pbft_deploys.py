@@ -17,7 +17,7 @@ from ostraka.database.objects.transfer import ObjectTransfer
 from ostraka.embed.deploying import checkpointer, code_change, comparison, deploy_context
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.simulation.cluster import world
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from tests.embed.banks import EDITS

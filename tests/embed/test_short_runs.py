@@ -8,8 +8,8 @@ import pytest
 import ostraka
 from ostraka.embed.directory.node import DirectoryNode
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.flush_policy import FlushPolicy
-from ostraka.node.snapshots.state_location import group_prefix
+from ostraka.node.basics.flush_policy import FlushPolicy
+from ostraka.node.basics.state_location import group_prefix
 from ostraka.server.process import platform
 from ostraka.storage.log.wal import NEW_SEGMENT, segment_name
 from ostraka.storage.table.families import PREFIX_BYTES

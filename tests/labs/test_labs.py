@@ -16,7 +16,7 @@ from ostraka.cli.commands.tools.lab import lab
 from ostraka.labs import cap
 from ostraka.labs.lesson import Step
 from ostraka.labs.printing import lines_of
-from ostraka.simulation.tools.trace import Event, Explained, Run, Violated
+from ostraka.simulation.trace import Event, Explained, Run, Violated
 
 LABS = {name: labs.load(name) for name in labs.NAMES}
 EXERCISES = {f"{name} {each.name}": each for name, lab in LABS.items() for each in lab.exercises}

@@ -6,7 +6,7 @@ The lab `cap` needs real members, so test_labs.py checks its promise in its only
 import pytest
 
 from ostraka import labs
-from ostraka.simulation.tools.trace import Sent
+from ostraka.simulation.trace import Sent
 
 pytestmark = pytest.mark.medium
 

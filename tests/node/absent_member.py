@@ -9,7 +9,7 @@ from ostraka.database import commands
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.simulation.cluster.world import World
 from tests.simulation.faults.thin_links import no_clients
 

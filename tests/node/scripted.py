@@ -11,7 +11,7 @@ from ostraka.model.engine import Consensus, Settings, Status
 from ostraka.model.events import Event, Message
 from ostraka.model.machine import Outcome, Table
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack, unpack
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.storage.disk import Loaded

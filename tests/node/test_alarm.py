@@ -5,7 +5,7 @@ from __future__ import annotations
 from ostraka.model import events
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
-from ostraka.node.wakeup import WakeupTimer
+from ostraka.node.basics.wakeup import WakeupTimer
 from tests.node.scripted import ManualClock, Scene
 
 HEARTBEAT = Settings().heartbeat

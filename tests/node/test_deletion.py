@@ -8,7 +8,7 @@ import pytest
 from ostraka.errors import OstrakaError
 from ostraka.model import effects, events
 from ostraka.model.engine import Consensus, Settings
-from ostraka.node.snapshots.state_location import group_prefix
+from ostraka.node.basics.state_location import group_prefix
 from ostraka.transport.peers import wire
 from tests.node.scripted import MEMBERS, Echo, Note, Scene, ScriptedEngine, Word
 from tests.node.snapshot_hosts import META, asked, holding, question

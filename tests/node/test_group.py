@@ -21,7 +21,7 @@ from ostraka.model import effects, events
 from ostraka.model.effects import Named, Why
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request, SnapshotMeta
-from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.node.basics.state_location import APPLIED, Descriptor
 from ostraka.node.snapshots.transfer import HeldSnapshot
 from ostraka.server.basics.config import MAX_REQUEST_BYTES
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES

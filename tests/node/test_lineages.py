@@ -9,7 +9,7 @@ from ostraka.database import commands as c
 from ostraka.database.cluster import catalog, lineage
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.node.divergence import clones
+from ostraka.node.handshake import clones
 from ostraka.node.placement import placer
 from ostraka.node.placement.findings import problems
 from ostraka.transport.peers.wire import Rejection

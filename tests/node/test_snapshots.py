@@ -14,7 +14,7 @@ from ostraka.model import effects, events
 from ostraka.model.ids import SECOND
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import SnapshotMeta
-from ostraka.node.snapshots.state_location import APPLIED
+from ostraka.node.basics.state_location import APPLIED
 from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport.peers import wire

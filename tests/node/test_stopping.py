@@ -9,7 +9,7 @@ import pytest
 from ostraka.errors import StorageError
 from ostraka.model import effects
 from ostraka.model.ids import SECOND
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from tests.node.scripted import Note, Scene, Word, entry
 
 

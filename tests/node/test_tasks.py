@@ -7,8 +7,8 @@ import pytest
 from ostraka.errors import Corruption, NotLeader, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Members
-from ostraka.node.tasks import backlog
-from ostraka.node.tasks.backlog import MAX_SHARE, MAX_WRITE_GAP, Backlogs, Job, Pending, Pressure
+from ostraka.node.basics import backlog
+from ostraka.node.basics.backlog import MAX_SHARE, MAX_WRITE_GAP, Backlogs, Job, Pending, Pressure
 from ostraka.node.tasks.runner import MIN_REST, Task, rest, spawn
 from ostraka.node.tasks.steps import Pause, Wait, within
 from ostraka.storage.identity import Identity

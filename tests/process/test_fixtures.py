@@ -18,8 +18,8 @@ from ostraka.cli.__main__ import main
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.harness.cluster import ClusterFailed
 from ostraka.harness.recording import Recording
+from ostraka.simulation import trace
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools import trace
 from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.children import has_ended
 from tests.process.conftest import STEADY

@@ -8,8 +8,8 @@ from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Members, unpack
-from ostraka.node.divergence.group_checks import GroupChecks
 from ostraka.node.host import Host
+from ostraka.node.sharding.group_checks import GroupChecks
 from ostraka.node.sharding.keyspaces import machines
 from ostraka.node.sharding.routes import Routes
 from ostraka.node.sharding.step_runner import StepRunner

@@ -28,7 +28,7 @@ from queue import SimpleQueue
 from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.node.snapshots.state_location import DESCRIPTORS, Descriptor
+from ostraka.node.basics.state_location import DESCRIPTORS, Descriptor
 from ostraka.storage.stores import open_store
 from ostraka.storage.table.table import Store
 from tests.database.rows.change_rows import change_row, original_of

@@ -10,7 +10,7 @@ from queue import SimpleQueue
 
 from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.database.rows.table import MvccTable
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.stores import open_store
 from ostraka.storage.table.backing import Pinned
 from ostraka.storage.table.table import Store, Table

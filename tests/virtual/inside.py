@@ -28,7 +28,7 @@ from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Request
-from ostraka.node.snapshots.state_location import group_prefix
+from ostraka.node.basics.state_location import group_prefix
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.basics import identity
 from ostraka.server.process import server

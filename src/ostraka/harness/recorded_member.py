@@ -26,7 +26,7 @@ from ostraka.server.process import main as program
 from ostraka.server.process import server
 from ostraka.server.process.server import Server
 from ostraka.server.rpc.member import Member
-from ostraka.simulation.tools import trace
+from ostraka.simulation import trace
 from ostraka.system.files import open_file
 
 if TYPE_CHECKING:

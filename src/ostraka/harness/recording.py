@@ -33,10 +33,10 @@ from ostraka.harness.recorded_member import Executed, events_file
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.model.ids import Index, Instant, NodeId
 from ostraka.model.requests import Batch, Entry, Request, pack, unpack
+from ostraka.simulation import trace
 from ostraka.simulation.oracles.log_recorder import short_text
 from ostraka.simulation.oracles.recorded_run import RecordedRunOracle
 from ostraka.simulation.oracles.rules import failed_line, rule_of, violated_rule
-from ostraka.simulation.tools import trace
 from ostraka.simulation.tools.trace_formats import FORMATS
 from ostraka.system.files import delete, replace
 from ostraka.translation import operations

@@ -7,7 +7,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 from ostraka.model.ids import NodeId
-from ostraka.simulation.tools.trace import Link
+from ostraka.simulation.trace import Link
 
 
 class Action(NamedTuple):

@@ -18,7 +18,7 @@ from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, NodeId
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.faults.signed_lies import signed
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 from ostraka.transport.peers import wire
 
 replace: Final = msgspec.structs.replace

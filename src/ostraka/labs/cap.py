@@ -23,7 +23,7 @@ from ostraka.labs.lesson import READY, Exercise, Lab, Step, Violation, explained
 from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.labs.printing import network_line
 from ostraka.model.ids import NodeId
-from ostraka.simulation.tools.trace import Link, Note, Sink
+from ostraka.simulation.trace import Link, Note, Sink
 from ostraka.testing.cluster import ClusterUnderTest
 
 TIMEOUT: Final = 10.0  # Seconds until a client stops waiting for an answer. A busy disk can take several.

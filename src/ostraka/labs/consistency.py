@@ -13,9 +13,9 @@ from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import NodeId
 from ostraka.node.group import Group
+from ostraka.node.group_parts.waiting_reads import Ready
 from ostraka.node.reads.levels import LeveledReads
-from ostraka.node.reads.waiting import Ready
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 
 
 def play(sink: Sink) -> Iterator[Step]:

@@ -14,7 +14,7 @@ from ostraka.labs.lesson import Exercise, SimulatedCluster, Step
 from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
 from ostraka.model.ids import SECOND, Rng
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 from ostraka.simulation.workloads.locks import Resource
 from ostraka.simulation.workloads.programs import Programs
 

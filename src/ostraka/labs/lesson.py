@@ -22,7 +22,7 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId, Position, Rng
 from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools.trace import Answered, Arrived, Called, Event, Explained, Link, Lost, Sent, Sink, Violated
+from ostraka.simulation.trace import Answered, Arrived, Called, Event, Explained, Link, Lost, Sent, Sink, Violated
 
 STEP_TIMEOUT: Final[Duration] = 10 * SECOND  # Maximum virtual time until the next event that a lab waits for.
 ACTION_TIME: Final[Duration] = 500 * MILLISECOND  # Virtual time for which a cluster runs after a learner's action.

@@ -15,7 +15,7 @@ from ostraka.labs.picture.members import names
 from ostraka.model.effects import Record
 from ostraka.model.engine import Engine
 from ostraka.model.ids import MILLISECOND, NodeId
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 
 MESSAGES: Final = frozenset({"Prepare", "Promise", "Accept", "Accepted", "Nack"})
 

@@ -9,7 +9,7 @@ from typing import Final
 from ostraka.labs.lesson import READY
 from ostraka.labs.picture.scenes import Actor
 from ostraka.model.ids import NodeId
-from ostraka.simulation.tools.trace import (
+from ostraka.simulation.trace import (
     Answered,
     Arrived,
     Called,

@@ -12,7 +12,7 @@ from ostraka.consensus.raft.log import Log
 from ostraka.labs.lesson import Exercise, Lab, SimulatedCluster, Step
 from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, Index, NodeId
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 
 
 def play(sink: Sink) -> Iterator[Step]:

@@ -18,7 +18,7 @@ from ostraka.labs import fencing
 from ostraka.labs.lesson import SETTINGS, Exercise, Lab, SimulatedCluster, Step
 from ostraka.labs.picture.members import names
 from ostraka.model.ids import MILLISECOND, Index, NodeId
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 
 
 def play(sink: Sink) -> Iterator[Step]:

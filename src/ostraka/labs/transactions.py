@@ -16,7 +16,7 @@ from ostraka.sharding.groups.ledger import Ledger
 from ostraka.sharding.reads import read_snapshot
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 
 PAPER: Final = "Gray and Lamport, Consensus on Transaction Commit, §3"
 

@@ -60,13 +60,13 @@ from ostraka.model.ids import BUCKETS, SECOND, Duration, Index, Instant, NodeId,
 from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Requester, has_left
 from ostraka.model.requests import Entry, Request
+from ostraka.node.basics.rejections import stopped_error
+from ostraka.node.basics.state_location import Descriptor, record_decoder
+from ostraka.node.basics.withdrawals import Withdrawals
 from ostraka.node.driver import Driver
 from ostraka.node.placement.ring import next_ring
-from ostraka.node.rejections import stopped_error
-from ostraka.node.snapshots.state_location import Descriptor, record_decoder
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import proposal
-from ostraka.node.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
     from ostraka.node.group import Group

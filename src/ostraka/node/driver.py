@@ -16,8 +16,8 @@ from ostraka.model.effects import Record
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
 from ostraka.model.placement import log_id
+from ostraka.node.basics.replica_ids import ReplicaIds
 from ostraka.node.divergence.forks import Eras
-from ostraka.node.replica_ids import ReplicaIds
 
 
 class Driver(ABC):

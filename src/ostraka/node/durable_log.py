@@ -18,11 +18,11 @@ from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Record
 from ostraka.model.ids import DEFAULT_GROUP, Duration, GroupId, Index, Instant, NodeId
+from ostraka.node.basics.state_location import stored_descriptor, stored_meta
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
-from ostraka.node.recovery.log_damage import open_log
-from ostraka.node.snapshots.state_location import stored_descriptor, stored_meta
+from ostraka.node.log_damage import open_log
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.storage.log.log_end import LogEnd, LogEndWriter

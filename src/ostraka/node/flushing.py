@@ -1,6 +1,6 @@
 """Flushing: applied changes go from the replicas' tables to the store (commit), and from there to files (flush).
 
-The log keeps each entry until its changes are flushed. `node.flush_policy` has the limits.
+The log keeps each entry until its changes are flushed. `node.basics.flush_policy` has the limits.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
+from ostraka.node.basics.flush_policy import COMMIT_INTERVAL
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
-from ostraka.node.flush_policy import COMMIT_INTERVAL
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait

@@ -27,6 +27,10 @@ from ostraka.model.machine import Machine, Outcome, Query, QueryResult
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
+from ostraka.node.basics.rejections import stopped_error
+from ostraka.node.basics.signing import GroupSigner
+from ostraka.node.basics.state_location import APPLIED, decode_meta, stored_descriptor
+from ostraka.node.basics.withdrawals import Withdrawals
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.flushing import Flusher
@@ -35,18 +39,14 @@ from ostraka.node.group_parts.certificates import Certificates
 from ostraka.node.group_parts.group_log import GroupLog
 from ostraka.node.group_parts.open_requests import OpenRequests, OperationDone, ReplyCallback
 from ostraka.node.group_parts.priority import LeaderPriority
+from ostraka.node.group_parts.waiting_reads import ReadWaiters, Ready
 from ostraka.node.host_core import HostCore
-from ostraka.node.reads.waiting import ReadWaiters, Ready
 from ostraka.node.refresher import Refresher
-from ostraka.node.rejections import stopped_error
-from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.log_retention import LogRetention
-from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.node.turns import Turns
-from ostraka.node.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
     from ostraka.storage.table.backing import Pinned

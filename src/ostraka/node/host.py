@@ -12,22 +12,22 @@ from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId, Rng
 from ostraka.model.machine import Machine, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Members, SnapshotMeta
-from ostraka.node.catalog.directory import Directory
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
+from ostraka.node.basics.flush_policy import FlushPolicy
+from ostraka.node.basics.metrics import NodeMetrics
+from ostraka.node.basics.signing import GroupSigner, NoSigner, Signer
+from ostraka.node.basics.state_location import claim_state, group_prefix, record_decoder
+from ostraka.node.directory import Directory
 from ostraka.node.divergence.rollback import OLDER_COPY
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
-from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.links import Links
-from ostraka.node.metrics import NodeMetrics
-from ostraka.node.recovery.log_damage import RECOVERS, require_other_quorum
-from ostraka.node.recovery.rollback_recovery import RollbackRecovery
-from ostraka.node.signing import GroupSigner, NoSigner, Signer
+from ostraka.node.log_damage import RECOVERS, require_other_quorum
+from ostraka.node.rollback_recovery import RollbackRecovery
 from ostraka.node.snapshots.log_retention import limit_retained
-from ostraka.node.snapshots.state_location import claim_state, group_prefix, record_decoder
 from ostraka.node.snapshots.transfer import UNUSED_TIMEOUT
 from ostraka.node.tasks.runner import Task
 from ostraka.node.turns import Turns

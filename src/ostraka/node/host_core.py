@@ -9,17 +9,17 @@ from typing import Final, NamedTuple
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId, Rng
-from ostraka.node.clock import Clock
+from ostraka.node.basics.backlog import Backlogs
+from ostraka.node.basics.clock import Clock
+from ostraka.node.basics.flush_policy import COMMIT_INTERVAL, FlushPolicy
+from ostraka.node.basics.health import NodeHealth
+from ostraka.node.basics.metrics import NodeMetrics
+from ostraka.node.basics.state_location import DESCRIPTORS
+from ostraka.node.basics.timeline import Timeline
 from ostraka.node.driver import Driver
-from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
-from ostraka.node.health import NodeHealth
-from ostraka.node.metrics import NodeMetrics
 from ostraka.node.scheduling.accounts import Accounts
 from ostraka.node.scheduling.apply_costs import ApplyCosts
 from ostraka.node.scheduling.scheduler import Scheduler
-from ostraka.node.snapshots.state_location import DESCRIPTORS
-from ostraka.node.tasks.backlog import Backlogs
-from ostraka.node.timeline import Timeline
 from ostraka.storage.disk import Disk
 from ostraka.storage.table.table import Store
 from ostraka.transport.peers.network import Network
@@ -81,7 +81,7 @@ class HostCore:
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.
         self.suspension = (
-            ""  # The reason why sharded keyspaces and buckets are not served: see `divergence.foreign_nodes`.
+            ""  # The reason why sharded keyspaces and buckets are not served: see `handshake.foreign_nodes`.
         )
         self.suspends_all = False  # True if that also holds for the default keyspace.
         self.peers_may_lie = False  # True once a group with PBFT is open.

@@ -13,14 +13,14 @@ from ostraka.model import events
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.model.timeouts import extra_election_time
-from ostraka.node.catalog.directory import Directory
+from ostraka.node.directory import Directory
 from ostraka.node.divergence import forks
 from ostraka.node.divergence.probation import Probation
 from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore, Problem
-from ostraka.node.recovery.rollback_recovery import RollbackRecovery
-from ostraka.node.sharding.calls import PeerCalls
+from ostraka.node.remote_calls import PeerCalls
+from ostraka.node.rollback_recovery import RollbackRecovery
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.storage.identity import Identity

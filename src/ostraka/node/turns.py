@@ -10,10 +10,10 @@ from typing import Final
 from ostraka.errors import StorageError
 from ostraka.model import events
 from ostraka.model.ids import SECOND, GroupId, Instant
+from ostraka.node.basics.wakeup import WakeupTimer
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.host_core import HostCore
-from ostraka.node.wakeup import WakeupTimer
 
 
 class Turns:

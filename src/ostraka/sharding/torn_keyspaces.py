@@ -5,7 +5,7 @@ this: a group that went back uses its timestamps and log indexes again. So the l
 their last common commit by its id, which is never used again, and the other one must know it.
 
 A new commit would replace this evidence. So a group gets no steps before it has passed: see
-`node.divergence.group_checks`.
+`node.sharding.group_checks`.
 
 Evidence: tests/sharding/test_tears.py. Reasons and limits: docs/decisions/0041-groups-are-compared-with-the-ledger.md.
 """

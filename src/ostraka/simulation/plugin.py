@@ -24,7 +24,7 @@ from ostraka.model.paths import require_local
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
-    from ostraka.simulation.tools.trace import Event
+    from ostraka.simulation.trace import Event
 
 pytest_plugins = ("ostraka.testing.plugin",)  # The fixtures for real clusters. Their package uses this one.
 pytest.register_assert_rewrite("ostraka.testing.engine_contract", "ostraka.testing.engine_cluster")

@@ -16,7 +16,7 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import HOST, START_TIMEOUT, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.recording import Recorder, Recording
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.trace import Sink
 from ostraka.system import files
 from ostraka.testing.server import delay_file
 from ostraka.transport.keys import CLUSTER_KEYS_FILE

@@ -11,8 +11,8 @@ from ostraka.database import commands as c
 from ostraka.errors import MembersChanged, Overloaded
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
+from ostraka.node.basics.health import Condition
 from ostraka.node.durable_log import MAX_SEGMENTS
-from ostraka.node.health import Condition
 from ostraka.node.links import LEAVE_DELAY
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems

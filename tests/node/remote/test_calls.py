@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
+from ostraka.node.basics.metrics import NodeMetrics
 from ostraka.node.host_core import HostCore
-from ostraka.node.metrics import NodeMetrics
-from ostraka.node.sharding.calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
+from ostraka.node.remote_calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport.peers import wire
 from tests.node.scripted import ManualDisk, ManualTimer

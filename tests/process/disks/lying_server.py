@@ -11,7 +11,7 @@ import msgspec
 
 from ostraka.cli.__main__ import main
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node import flush_policy
+from ostraka.node.basics import flush_policy
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import main as program
 from ostraka.storage.disk import ThreadDisk, _ThreadFile

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.cli.__main__ import main
 from ostraka.model.ids import SECOND
-from ostraka.node import flush_policy
+from ostraka.node.basics import flush_policy
 from ostraka.storage import disk
 from ostraka.storage.sqlite.writer import Writer
 from ostraka.storage.table.rocks_store import RocksStore

@@ -20,7 +20,7 @@ from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.database.rows.table import MvccTable
 from ostraka.harness.cluster import Cluster
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.snapshots.state_location import Descriptor
+from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.stores import open_reader

@@ -10,8 +10,8 @@ from ostraka.api import etcd
 from ostraka.api.findings import find
 from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
-from ostraka.node.tasks import backlog
-from ostraka.node.tasks.backlog import Pressure
+from ostraka.node.basics import backlog
+from ostraka.node.basics.backlog import Pressure
 from ostraka.server.monitoring.backlogs import SWEEP_GRACE, WORK
 from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.monitoring.status import node_statuses

@@ -18,8 +18,8 @@ from ostraka.dashboard.application import Dashboard
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
+from ostraka.node.basics.metrics import NodeMetrics
 from ostraka.node.host_core import Problem
-from ostraka.node.metrics import NodeMetrics
 from ostraka.server.basics.config import BackupSettings
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.process_stats import ProcessStats

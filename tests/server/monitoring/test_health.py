@@ -9,7 +9,7 @@ from ostraka.api.services import DEGRADED
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.health import MAX_QUARANTINE, MIN_QUARANTINE, Condition, NodeHealth
+from ostraka.node.basics.health import MAX_QUARANTINE, MIN_QUARANTINE, Condition, NodeHealth
 from ostraka.server.connections.probes import Probes
 from ostraka.server.monitoring.delays import Delays, Reading
 from ostraka.translation.refusals import ENDED_BY_STALL, STALLED, TIMED_OUT

@@ -10,7 +10,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
 from ostraka.model.ids import MILLISECOND
-from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
+from ostraka.node.basics.metrics import BUCKET_BOUNDS, Histogram
 from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from tests.server.scripted import ME, World

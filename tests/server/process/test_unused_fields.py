@@ -5,7 +5,7 @@ from dataclasses import fields
 from inspect import get_annotations
 from pathlib import Path
 
-from ostraka.node.metrics import NodeMetrics
+from ostraka.node.basics.metrics import NodeMetrics
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import metrics
 

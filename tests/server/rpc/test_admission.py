@@ -10,8 +10,8 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import Put, Txn
 from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.node.basics.backlog import Pressure
 from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT
-from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.monitoring.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc import backpressure

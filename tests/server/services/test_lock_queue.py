@@ -12,7 +12,7 @@ from ostraka.database import commands as c
 from ostraka.errors import NotLeader, OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.health import Condition
+from ostraka.node.basics.health import Condition
 from ostraka.server.services.locks import election
 from ostraka.translation.locks import FENCING_TOKEN
 from ostraka.translation.refusals import ENDED_BY_STALL

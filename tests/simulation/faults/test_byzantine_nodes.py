@@ -14,7 +14,7 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.byzantine_nodes import Lies, Twins
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.oracles.raft import RaftOracle
-from ostraka.simulation.tools.trace import Digest, Event, Sent
+from ostraka.simulation.trace import Digest, Event, Sent
 from tests.seeds import with_long_searches
 
 pytestmark = pytest.mark.slow

@@ -10,10 +10,10 @@ import pytest
 
 from ostraka.cli.commands.tools.simulate import _parse
 from ostraka.simulation.faults.interventions import MAX_INTERVENTIONS, parse_all
+from ostraka.simulation.scenario import Scenario
 from ostraka.simulation.tools import sweep
-from ostraka.simulation.tools.scenario import Scenario
 from ostraka.simulation.tools.shrink import from_file
-from ostraka.simulation.tools.trace import Arrived, Died, Event, Lost, Run, Sent
+from ostraka.simulation.trace import Arrived, Died, Event, Lost, Run, Sent
 
 pytestmark = pytest.mark.medium
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.model.requests import Members
-from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.log_damage import has_quorum_without
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
 

@@ -14,7 +14,7 @@ from ostraka.database.commands import Put, encode
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
-from ostraka.node.health import Condition
+from ostraka.node.basics.health import Condition
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.faults.sustained import SickDisk

@@ -12,7 +12,7 @@ from ostraka.database import commands
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.simulation.cluster.world import World
 
 MB = 1_000_000

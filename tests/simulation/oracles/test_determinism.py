@@ -7,7 +7,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.model.ids import MILLISECOND
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools.trace import Digest
+from ostraka.simulation.trace import Digest
 from tests.seeds import share
 
 pytestmark = pytest.mark.medium

@@ -9,7 +9,7 @@ from ostraka.simulation.cluster.recoverability import Damage
 from ostraka.simulation.cluster.world import LAST_NOTICE_DELAY, World
 from ostraka.simulation.faults.data_loss import LostDisks
 from ostraka.simulation.faults.faults import SlowDisks
-from ostraka.simulation.tools.trace import Arrived, Sent
+from ostraka.simulation.trace import Arrived, Sent
 from ostraka.storage.log import hard_state
 from ostraka.transport.peers import wire
 

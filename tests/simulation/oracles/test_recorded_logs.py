@@ -8,7 +8,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import MILLISECOND, SECOND, Index, NodeId
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from ostraka.simulation.tools.trace import Answered, Called, Event, LogChanged, LogEntry, TookEffect
+from ostraka.simulation.trace import Answered, Called, Event, LogChanged, LogEntry, TookEffect
 
 pytestmark = pytest.mark.medium
 

@@ -13,10 +13,10 @@ import pytest
 from ostraka.model.ids import MILLISECOND
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from ostraka.simulation.tools.scenario import Scenario
-from ostraka.simulation.tools.trace import Event, Explained, Violated
+from ostraka.simulation.scenario import Scenario
 from ostraka.simulation.tools.trace_formats import html
 from ostraka.simulation.tools.view_server import ViewServer
+from ostraka.simulation.trace import Event, Explained, Violated
 from tests.dashboard.browser import Browser
 
 pytestmark = pytest.mark.medium

@@ -10,7 +10,7 @@ import pytest
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError
 from ostraka.simulation.cluster.world import World
-from ostraka.simulation.tools.trace import Called
+from ostraka.simulation.trace import Called
 
 pytestmark = pytest.mark.slow
 

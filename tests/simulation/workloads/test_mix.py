@@ -14,7 +14,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import LowSpace, Restarts
-from ostraka.simulation.tools.trace import Digest
+from ostraka.simulation.trace import Digest
 from ostraka.simulation.workloads.mix import liveness
 from ostraka.simulation.workloads.programs import Programs
 from tests.seeds import until_seen

@@ -5,7 +5,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import DEFAULT_GROUP
-from ostraka.node.snapshots.state_location import group_prefix
+from ostraka.node.basics.state_location import group_prefix
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.oracles.scripted_faults import LastCopies, ReplyChecker

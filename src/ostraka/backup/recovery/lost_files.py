@@ -9,7 +9,7 @@ from ostraka.backup.recovery.surviving_log import CONTINUE
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import Corruption, StorageError
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, NodeId
-from ostraka.node.snapshots.state_location import record_decoder
+from ostraka.node.basics.state_location import record_decoder
 from ostraka.storage.birth_record import Birth, read_birth
 from ostraka.storage.disk import Files
 from ostraka.storage.identity import Identity, read_identity

@@ -27,7 +27,7 @@ from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import BUCKETS, NodeId
-from ostraka.node.snapshots.state_location import Descriptor, record_decoder
+from ostraka.node.basics.state_location import Descriptor, record_decoder
 from ostraka.storage.log.segment import Record
 from ostraka.translation.buckets import bucket_message, value_message
 

@@ -59,7 +59,7 @@ from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND, ClusterTime, Group
 from ostraka.model.machine import Table
 from ostraka.model.placement import PlacedReplica, Placement
 from ostraka.model.requests import Members, SnapshotMeta, genesis
-from ostraka.node.snapshots.state_location import (
+from ostraka.node.basics.state_location import (
     APPLIED,
     DESCRIPTORS,
     decode_meta,

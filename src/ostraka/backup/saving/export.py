@@ -44,7 +44,7 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.machine import Table, TableView
 from ostraka.model.requests import SnapshotMeta
-from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_meta, stored_descriptor
+from ostraka.node.basics.state_location import APPLIED, DESCRIPTORS, decode_meta, stored_descriptor
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.stores import open_reader
 from ostraka.storage.table.backing import successor

@@ -36,7 +36,7 @@ from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
-from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
+from ostraka.node.basics.state_location import DESCRIPTORS, stored_descriptor
 from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import LeaseState, OwnedRange, Timestamp
 from ostraka.sharding.groups import group_layout

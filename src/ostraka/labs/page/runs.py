@@ -13,7 +13,7 @@ from ostraka.labs.actions import Action
 from ostraka.labs.lesson import Exercise, Lab, Step, Violation
 from ostraka.labs.picture.news import news_of
 from ostraka.labs.picture.scenes import Clip
-from ostraka.simulation.tools.trace import Event, Explained, Violated, to_line
+from ostraka.simulation.trace import Event, Explained, Violated, to_line
 
 
 class PageStep(msgspec.Struct):

@@ -13,7 +13,7 @@ from ostraka.labs.picture.members import ballot_name, content_of
 from ostraka.labs.picture.scenes import Label
 from ostraka.model.ids import Index
 from ostraka.model.requests import Entry
-from ostraka.simulation.tools.trace import Link
+from ostraka.simulation.trace import Link
 
 
 class Labels:

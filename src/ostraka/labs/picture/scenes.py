@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ostraka.model.ids import Index, Instant
-from ostraka.simulation.tools.trace import Answered, Called, Link
+from ostraka.simulation.trace import Answered, Called, Link
 
 Subject = Literal["election", "logs", "reads", "sides", "accounts", "lock", "own raft"]
 """The kind of picture. page/panels.js draws each one."""

@@ -12,7 +12,7 @@ from ostraka.labs.raft.grader.observed import ObservedCluster, Posted, Stepped
 from ostraka.labs.raft.member import Message
 from ostraka.model import events
 from ostraka.model.ids import Instant, NodeId
-from ostraka.simulation.tools import trace
+from ostraka.simulation import trace
 
 MAX_MESSAGES: Final = 300  # In one clip. Endless replies would fill it with tens of thousands.
 

@@ -24,7 +24,7 @@ from ostraka.labs.raft.picture import Picture
 from ostraka.labs.raft.worker import Parent
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Instant, NodeId
-from ostraka.simulation.tools import trace
+from ostraka.simulation import trace
 from ostraka.testing.directed_runs import MAX_WAIT, SETTINGS
 
 SEED: Final = 1

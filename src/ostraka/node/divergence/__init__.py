@@ -1,4 +1,4 @@
-"""The detectors of replicas and nodes that have diverged: blank disks, older copies, clones and other clusters.
+"""The detectors of replicas that have diverged: blank disks, older copies and forks.
 
 docs/internals/architecture.md has a table of all detectors.
 """

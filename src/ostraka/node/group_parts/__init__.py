@@ -1,1 +1,1 @@
-"""The parts of a `Group`. Its reads are in `node.reads`, and its snapshots in `node.snapshots`."""
+"""The parts of a `Group`. Its snapshots are in `node.snapshots`."""

@@ -7,13 +7,13 @@ from typing import Final
 from ostraka.model import effects, events
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.node.basics.rejections import REPLACE_KEYSPACE_ADVICE, stranded_error
+from ostraka.node.basics.state_location import record_decoder
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.host_core import HostCore
-from ostraka.node.recovery.log_damage import has_quorum_without
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, stranded_error
+from ostraka.node.log_damage import has_quorum_without
 from ostraka.node.snapshots.log_retention import LogRetention
-from ostraka.node.snapshots.state_location import record_decoder
 
 
 class GroupLog:

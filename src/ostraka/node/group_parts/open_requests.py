@@ -12,9 +12,9 @@ from ostraka.model.ids import Duration, Instant, Token
 from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Request
+from ostraka.node.basics.rejections import rejection_error, stopped_error
+from ostraka.node.group_parts.waiting_reads import ReadWaiters
 from ostraka.node.host_core import HostCore
-from ostraka.node.reads.waiting import ReadWaiters
-from ostraka.node.rejections import rejection_error, stopped_error
 
 ReplyCallback = Callable[[bytes | None, OstrakaError | None], None]
 """Called once, with the reply, or with an error that says whether the request was executed."""

@@ -8,7 +8,7 @@ import msgspec
 
 from ostraka.model.engine import Engine
 from ostraka.model.ids import NodeId
-from ostraka.node.replica_ids import ReplicaIds
+from ostraka.node.basics.replica_ids import ReplicaIds
 
 
 class LeaderPriority:

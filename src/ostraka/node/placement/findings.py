@@ -13,10 +13,10 @@ from ostraka.buckets.placement import Placement as BucketPlacement
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import DEFAULT_REPLICAS, Placement, ReplicaState
+from ostraka.node.basics.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import blockers
 from ostraka.node.placement.ring import dead_owners
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 
 NODE_STATES: Final = ("active", "full", "draining", "silent", "dead")
 MAX_NAMED_KEYSPACES: Final = 8

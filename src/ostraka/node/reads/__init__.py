@@ -1,1 +1,1 @@
-"""Reads that wait until the state of this node is recent enough."""
+"""Reads that wait for a consistency level, or for the disk."""

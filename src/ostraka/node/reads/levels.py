@@ -21,9 +21,9 @@ from ostraka.errors import FutureRevision, OstrakaError, Outdated
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.durations import upper_bound
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
-from ostraka.node.clock import Clock, Timer
+from ostraka.node.basics.clock import Clock, Timer
 from ostraka.node.group import Group
-from ostraka.node.reads.waiting import Ready
+from ostraka.node.group_parts.waiting_reads import Ready
 
 REVISION_TIMEOUT: Final[Duration] = 100 * MILLISECOND
 """Time for which a session read waits for its revision before the node requests a read index."""

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 from ostraka.node.scheduling.accounts import NODE, Account, Accounts, Flow
 from ostraka.node.scheduling.fair_queue import FairQueue
 

@@ -15,15 +15,15 @@ from ostraka.model.ids import Duration, Index, Instant
 from ostraka.model.machine import Outcome, TableView
 from ostraka.model.requesters import SendDeadline
 from ostraka.model.requests import Entry, Members
-from ostraka.node.divergence.group_checks import GroupChecks
 from ostraka.node.group import Group
+from ostraka.node.group_parts.waiting_reads import Ready
 from ostraka.node.host import Host
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.page_loads import plan_load
-from ostraka.node.reads.waiting import Ready
+from ostraka.node.remote_calls import NO_REPLICA, Respond
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME, Scheduler
 from ostraka.node.sharding.backup_holds import BackupHolds
-from ostraka.node.sharding.calls import NO_REPLICA, Respond
+from ostraka.node.sharding.group_checks import GroupChecks
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, READ_WEIGHT, SCAN_WEIGHT, Sampler
 from ostraka.sharding.commands import (

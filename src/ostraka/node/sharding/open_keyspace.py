@@ -18,10 +18,10 @@ from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Committer
 from ostraka.model.requests import Entry
-from ostraka.node.divergence.group_checks import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.sharding.contacts import Contacts
+from ostraka.node.sharding.group_checks import GroupChecks
 from ostraka.node.sharding.range_load import RangeLoad
 from ostraka.node.sharding.read_rounds import ReadRounds
 from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Routes

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
-from ostraka.node.clock import Clock, Timer
+from ostraka.node.basics.clock import Clock, Timer
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 
 MIN_READS_TO_WAIT: Final = 16

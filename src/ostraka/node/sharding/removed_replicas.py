@@ -17,11 +17,11 @@ import msgspec
 
 from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
 from ostraka.model.placement import log_id
+from ostraka.node.basics.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
 from ostraka.node.divergence.forks import Eras
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.holdings import NodeHoldings
-from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.sharding.commands import encode

@@ -23,7 +23,7 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 
 RESERVATION_TIMEOUT: Final[Duration] = 2 * SECOND  # Maximum time to await a reservation, and again to hold it.
 MAX_RESERVATIONS: Final = 256  # Additional transactions run without one.

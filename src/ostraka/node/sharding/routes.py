@@ -21,10 +21,10 @@ from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
 from ostraka.model.requesters import NO_DEADLINE, NOT_SENT, Requester, has_left
-from ostraka.node.divergence.group_checks import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.sharding.calls import NO_REPLICA, PeerCall
+from ostraka.node.remote_calls import NO_REPLICA, PeerCall
+from ostraka.node.sharding.group_checks import GroupChecks
 from ostraka.node.sharding.local_replica import LocalReplica
 from ostraka.node.sharding.step_times import StepTimes
 from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode

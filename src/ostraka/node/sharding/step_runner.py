@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, GroupId, Instant
 from ostraka.model.requesters import Committer
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
 from ostraka.node.sharding.local_replica import rows_in, shortened
 from ostraka.node.sharding.long_proposals import LongProposals

@@ -6,7 +6,7 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant
 from ostraka.model.window import QUEUE_DELAY
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 
 SLOW_STEP_TIME: Final[Duration] = 2 * QUEUE_DELAY  # Well above the delay that a full window adds on purpose.
 SLOW_PERIOD: Final[Duration] = 2 * SECOND  # A group stays slow for this time after such a step, so retries find it so.

@@ -18,11 +18,11 @@ from ostraka.model import effects, events
 from ostraka.model.ids import SECOND, Index, Instant, NodeId
 from ostraka.model.machine import Machine, TableView
 from ostraka.model.requests import SnapshotMeta
+from ostraka.node.basics.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
 from ostraka.node.driver import Driver
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.pull_guard import PullGuard
-from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
 from ostraka.node.snapshots.transfer import PULL_TIMEOUT, CertifiedPull, HeldSnapshot, SnapshotPull
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits

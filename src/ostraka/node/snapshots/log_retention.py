@@ -16,10 +16,10 @@ from ostraka.errors import StorageError
 from ostraka.model.effects import LoadRetained
 from ostraka.model.engine import Status
 from ostraka.model.ids import Index, NodeId
+from ostraka.node.basics.state_location import store_log_start, stored_log_start
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
-from ostraka.node.snapshots.state_location import store_log_start, stored_log_start
 from ostraka.storage.log.wal import Wal
 
 

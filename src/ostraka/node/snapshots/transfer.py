@@ -29,7 +29,7 @@ from ostraka.model.machine import Machine
 from ostraka.model.pieces import Piece, decode_pieces, digest_of_pieces, digest_of_sum, row_hash
 from ostraka.model.requests import SnapshotMeta
 from ostraka.model.window import MIN_WINDOW_BYTES, SMALL_MESSAGE_BYTES, Window
-from ostraka.node.snapshots.state_location import APPLIED
+from ostraka.node.basics.state_location import APPLIED
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.network import Channel

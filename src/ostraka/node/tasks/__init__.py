@@ -1,1 +1,1 @@
-"""Background work: the steps of tasks, their runner, and the rule for their backlogs."""
+"""Background work: the steps of tasks, and their runner."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
-from ostraka.node.clock import Timer
+from ostraka.node.basics.clock import Timer
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 

@@ -19,7 +19,7 @@ from ostraka.database.commands import Command, encode
 from ostraka.errors import TimedOut
 from ostraka.model.ids import Duration
 from ostraka.model.requests import Request
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 
 T = TypeVar("T")
 

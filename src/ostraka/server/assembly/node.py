@@ -25,15 +25,15 @@ from ostraka.errors import (
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members as Configuration
+from ostraka.node.basics.clock import Clock
 from ostraka.node.buckets import SESSION_KEY_BYTES, Buckets
-from ostraka.node.catalog.directory import CatalogDirectory, Directory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
 from ostraka.node.catalog.registration import NodeRegistration, publish_keyspace_urls
-from ostraka.node.clock import Clock
-from ostraka.node.divergence.gate import PeerGate
+from ostraka.node.directory import CatalogDirectory, Directory
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
+from ostraka.node.handshake.gate import PeerGate
 from ostraka.node.host import Host
 from ostraka.node.peer_keys import MemberKeys
 from ostraka.node.refusals import SignedRefusals

@@ -14,10 +14,10 @@ from ostraka.errors import (
     StorageError,
 )
 from ostraka.model.machine import Machine, Table
-from ostraka.node.clock import Clock
-from ostraka.node.flush_policy import FlushPolicy
-from ostraka.node.metrics import NodeMetrics
-from ostraka.node.signing import Signer
+from ostraka.node.basics.clock import Clock
+from ostraka.node.basics.flush_policy import FlushPolicy
+from ostraka.node.basics.metrics import NodeMetrics
+from ostraka.node.basics.signing import Signer
 from ostraka.server.audit.file import AuditFile
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.backup.auto_restore import PendingRestore, Restorer

@@ -24,7 +24,7 @@ import bcrypt
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 
 MAX_PASSWORD_BYTES: Final = 72
 """Maximum length of a new password. bcrypt ignores all further bytes."""

@@ -26,8 +26,8 @@ from ostraka.api.monitoring import (
     Usage,
 )
 from ostraka.model.ids import Duration, Instant, NodeId
+from ostraka.node.basics.backlog import Pressure
 from ostraka.node.group import Group
-from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.basics.config import Retention
 
 SAMPLE_SECONDS: Final = 5

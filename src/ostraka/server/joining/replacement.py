@@ -12,9 +12,9 @@ from ostraka.database.cluster.buckets import size_error
 from ostraka.database.commands import ChangeRing, Failure, ListNodes, NodeState, SetNodeState, decode_reply
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.placement import Placements
+from ostraka.node.basics.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.node.host_core import Problem
 from ostraka.node.placement.overview import current_nodes
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.member_changes import MemberRemove

@@ -19,7 +19,7 @@ from ostraka.database import commands
 from ostraka.database.access.users import Caller
 from ostraka.database.cluster.consent import ConsentGiven
 from ostraka.database.commands import ChangeMembership, Command, decode_command
-from ostraka.node.timeline import Timeline
+from ostraka.node.basics.timeline import Timeline
 from ostraka.server.monitoring.call_texts import shown, shown_address
 from ostraka.server.rpc.calls import Rpc
 

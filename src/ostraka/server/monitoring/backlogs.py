@@ -1,4 +1,4 @@
-"""Samples of the backlogs of all background work, and their findings. `node.tasks.backlog` has the rule.
+"""Samples of the backlogs of all background work, and their findings. `node.basics.backlog` has the rule.
 
 The leader of each group reads them from its state. A follower's state may be old, and would show work that is done.
 """
@@ -12,10 +12,10 @@ from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases
 from ostraka.database.lease import MAX_HEAP_CHECKS
 from ostraka.database.mirror.actions import MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index, Instant
+from ostraka.node.basics.backlog import Job, Pending
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
-from ostraka.node.tasks.backlog import Job, Pending
 from ostraka.server.basics.records import trusted_details
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import (

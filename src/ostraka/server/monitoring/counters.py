@@ -8,7 +8,7 @@ from typing import Final
 from ostraka.model.ids import NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.metrics import Histogram
+from ostraka.node.basics.metrics import Histogram
 from ostraka.server.rpc.member import Member
 from ostraka.transport.peers.peer_traffic import PeerTraffic
 

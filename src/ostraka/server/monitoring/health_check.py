@@ -18,9 +18,9 @@ from typing import Final
 from ostraka.errors import OstrakaError
 from ostraka.model import events
 from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.node.basics.health import Condition
+from ostraka.node.basics.metrics import Histogram
 from ostraka.node.group import Group
-from ostraka.node.health import Condition
-from ostraka.node.metrics import Histogram
 from ostraka.server.basics.records import Answer, Question, Report
 from ostraka.server.monitoring.delays import BUSY_SHARE, DEGRADED_FACTOR, Delays, Reading
 from ostraka.server.monitoring.peers import Peers

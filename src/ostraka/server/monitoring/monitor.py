@@ -16,7 +16,7 @@ from ostraka.api.findings import SETTLING_TIME, of_health
 from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Finding, Load, Sample
 from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
-from ostraka.node.metrics import Histogram
+from ostraka.node.basics.metrics import Histogram
 from ostraka.node.tasks.runner import Task
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.basics.records import SAMPLE_SECONDS, Details, Report

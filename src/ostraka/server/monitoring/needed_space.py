@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.log_damage import has_quorum_without
 from ostraka.server.rpc.member import Member
 
 SHRINK_AT: Final = 0.75  # The part of `data_limit` at which history goes. The rest is for writes until space returns.

@@ -9,7 +9,7 @@ from typing import Final
 
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
 from ostraka.model.ids import SECOND
-from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
+from ostraka.node.basics.metrics import BUCKET_BOUNDS, Histogram
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.rpc.member import Member
 

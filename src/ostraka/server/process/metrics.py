@@ -23,7 +23,7 @@ from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.database.lease import CountLeases, LeaseCounts
 from ostraka.model.ids import SECOND, NodeId
-from ostraka.node.metrics import (
+from ostraka.node.basics.metrics import (
     DEFRAGMENTATION_BOUNDS,
     GRPC_BOUNDS,
     MILLISECOND_BOUNDS,

@@ -23,9 +23,9 @@ from ostraka.model.effects import Why
 from ostraka.model.ids import Duration, Instant
 from ostraka.model.requesters import GONE, NO_DEADLINE, NOT_SENT, RESERVE_DIVISOR
 from ostraka.model.requests import Request
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
+from ostraka.node.basics.metrics import Histogram
 from ostraka.node.group_parts.open_requests import ReplyCallback
-from ostraka.node.metrics import Histogram
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, note_long_reply
 from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspace

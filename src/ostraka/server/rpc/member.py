@@ -13,9 +13,9 @@ from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.model.machine import Query, QueryResult
 from ostraka.model.requesters import GONE
+from ostraka.node.basics.metrics import Histogram
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.metrics import Histogram
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.basics.records import Records
 from ostraka.server.basics.store_readers import StoreReaders

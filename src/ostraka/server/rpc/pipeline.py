@@ -29,7 +29,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api.policies import POLICIES
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
-from ostraka.node.tasks.backlog import MAX_WRITE_GAP
+from ostraka.node.basics.backlog import MAX_WRITE_GAP
 from ostraka.server.auth.guard import Guard
 from ostraka.server.rpc.admission.transit import MAX_UNCOUNTED_BYTES
 from ostraka.server.rpc.admission.writes import MAX_EARLY_PARSE_BYTES, WriteWindow

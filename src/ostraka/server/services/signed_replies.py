@@ -15,7 +15,7 @@ from typing import Final
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import KEY_BYTES, Entry, Request, unpack
-from ostraka.node.clock import Clock
+from ostraka.node.basics.clock import Clock
 from ostraka.node.group_parts.open_requests import ReplyCallback
 
 MAX_KEPT_BYTES: Final = 32 << 20  # The latest reply may be larger.

@@ -27,7 +27,7 @@ from ostraka.model.ids import SECOND, Duration, GroupId
 from ostraka.model.timeouts import extra_election_time
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
-from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.log_damage import has_quorum_without
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.server.basics.config import CorruptionChecks

@@ -21,7 +21,7 @@ from ostraka.database.commands import ListNodes, NodeState
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.tasks.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
+from ostraka.node.basics.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspace

@@ -51,7 +51,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members
-from ostraka.node.catalog.directory import CatalogDirectory
+from ostraka.node.directory import CatalogDirectory
 from ostraka.node.divergence.probation import Probation
 from ostraka.node.group import Group
 from ostraka.node.host import Host

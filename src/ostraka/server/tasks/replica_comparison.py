@@ -28,9 +28,9 @@ from ostraka.database.features import Feature
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.node.basics.state_location import checked_generation, note_checked
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.snapshots.state_location import checked_generation, note_checked
 from ostraka.node.tasks.runner import Task, rest, spawn
 from ostraka.node.tasks.steps import Waits, proposal
 from ostraka.sharding.commands import RequestComparison

@@ -20,8 +20,8 @@ from ostraka.simulation.cluster.network import SimulatedNetwork
 from ostraka.simulation.cluster.recoverability import DamageLimits
 from ostraka.simulation.cluster.settings import ClusterConfig
 from ostraka.simulation.cluster.workload import Workload
-from ostraka.simulation.tools.scenario import Scenario
-from ostraka.simulation.tools.trace import Note, Sink, Trace
+from ostraka.simulation.scenario import Scenario
+from ostraka.simulation.trace import Note, Sink, Trace
 
 RECOVERY_TIMEOUT: Final[Duration] = MAX_ATTEMPTS * CHUNK_TIMEOUT + 3 * SECOND
 """Maximum virtual time for each step of the recovery after the faults have ended.

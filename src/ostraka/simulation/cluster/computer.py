@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from ostraka.model.ids import Duration, Instant, NodeId, Rng, roll
-from ostraka.simulation.tools.trace import Trace
+from ostraka.simulation.trace import Trace
 
 MICROSECOND: Final[Duration] = 1_000  # A microsecond in nanoseconds.
 MILLION: Final = 1_000_000
@@ -39,7 +39,7 @@ class EventQueue(Protocol):
 
 
 class SimulatedTimer:
-    """A timer in virtual time. Implements `node.clock.Timer`."""
+    """A timer in virtual time. Implements `node.basics.clock.Timer`."""
 
     __slots__ = ("callback", "when")
 
@@ -52,7 +52,7 @@ class SimulatedTimer:
 
 
 class Process:
-    """One process of a simulated computer, with its event loop and its clock. Implements `node.clock.Clock`."""
+    """One process of a simulated computer, with its event loop and its clock. Implements `node.basics.clock.Clock`."""
 
     def __init__(self, computer: Computer) -> None:
         self.alive = True

@@ -39,7 +39,7 @@ def with_keys(members: Members) -> Members:
 
 
 class FakeSigner:
-    """A signer without real cryptography. Implements `node.signing.Signer`."""
+    """A signer without real cryptography. Implements `node.basics.signing.Signer`."""
 
     def __init__(self, node: NodeId) -> None:
         self._node = node

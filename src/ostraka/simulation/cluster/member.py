@@ -17,8 +17,8 @@ from ostraka.database.machine import MakeApplication
 from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
 from ostraka.model.machine import Machine, Table
+from ostraka.node.basics.clock import Clock
 from ostraka.node.buckets import Buckets
-from ostraka.node.clock import Clock
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.sharding.keyspaces import Keyspaces
@@ -31,7 +31,7 @@ from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk
 from ostraka.simulation.cluster.network import DATA_NODE_IDS, Endpoint, SimulatedNetwork
 from ostraka.simulation.cluster.settings import ClusterConfig
-from ostraka.simulation.tools.trace import Started
+from ostraka.simulation.trace import Started
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore

@@ -18,7 +18,7 @@ import msgspec
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId, Rng, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
-from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
+from ostraka.simulation.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peers.peer_network import TellRoster, TunnelOpened

@@ -11,7 +11,7 @@ from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Members
-from ostraka.node.flush_policy import FlushPolicy
+from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.server.basics.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
 from ostraka.simulation.cluster.keys import FakeSigner, with_keys
 

@@ -23,8 +23,8 @@ from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.simulation.cluster.member import Image
 from ostraka.simulation.cluster.network import Link
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
+from ostraka.simulation.simulation import Simulation
 from ostraka.transport.peers import wire
 
 Lie = Callable[[Any, NodeId, Rng], Sequence[Any]]

@@ -18,8 +18,8 @@ from ostraka.simulation.cluster.recoverability import (
     make_sector_unreadable,
     misdirect_a_write,
 )
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 
 class BitRot(RecurringFault):

@@ -18,8 +18,8 @@ from ostraka.model.requests import Request, claim_of, to_sign
 from ostraka.model.signing import domain
 from ostraka.simulation.cluster.keys import key_of, sign_as
 from ostraka.simulation.cluster.member import CLUSTER
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 CLIENT_ID: Final[NodeId] = 1_000_000  # The faulty client's id for signing keys. No member has this id.
 

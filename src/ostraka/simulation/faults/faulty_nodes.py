@@ -21,11 +21,11 @@ from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.server.basics.records import Report
 from ostraka.simulation.cluster.member import SimulatedMember
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary
 from ostraka.simulation.faults.byzantine_nodes import byzantine_nodes_of
 from ostraka.simulation.faults.false_replies import FalseWatch, reply_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
+from ostraka.simulation.simulation import Simulation
 from ostraka.transport.peers import wire
 
 _OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, commands.Calls)

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ostraka.model.ids import Instant, NodeId
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 
 MAX_INTERVENTIONS: Final = 100  # In one run.
 _FORM: Final = re.compile(r"lose:(\d{1,12})|crash:(-?\d{1,6})@(\d{1,6})(?:\.(\d{1,9}))?", re.ASCII)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault, RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 
 class Flapping(RecurringFault):

@@ -24,8 +24,8 @@ from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.settings import REPAIR_AFTER
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 MAX_JOINED: Final = 1  # The number of data nodes by which the cluster may grow.
 OPERATOR_INTERVAL: Final[Duration] = 300 * MILLISECOND  # The time between two commands that replace a lost node.

@@ -8,8 +8,8 @@ from typing import Final
 from ostraka.database.commands import AddDataGroup, BeginPlacement, Command, encode
 from ostraka.model.ids import MILLISECOND, roll
 from ostraka.model.requests import Request
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import MemberChanges, RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 MAX_GROUPS: Final = 4  # A keyspace with this many groups gains no more.
 

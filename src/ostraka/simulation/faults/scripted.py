@@ -12,9 +12,9 @@ from typing import ClassVar, Final, Protocol
 
 from ostraka.database.commands import Command, UpdateMember, UpdateNode
 from ostraka.model.ids import NodeId, Rng, roll
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.volumes import Volume
+from ostraka.simulation.simulation import Simulation
 
 
 class Operations(Protocol):

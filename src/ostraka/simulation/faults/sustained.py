@@ -14,9 +14,9 @@ from typing import ClassVar, Final
 
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.simulation.cluster.disk import SYNC_TIME
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.tools.trace import FaultInjected
+from ostraka.simulation.simulation import Simulation
+from ostraka.simulation.trace import FaultInjected
 
 
 class SustainedFault(Fault):

@@ -14,8 +14,8 @@ from ostraka.database.commands import RELEASED_VERSIONS, DatabaseStatus, ReadSta
 from ostraka.model.ids import MILLISECOND, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.simulation.cluster.database import NEXT_VERSION, NEXT_VERSION_COMMAND
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.faults import RecurringFault
+from ostraka.simulation.simulation import Simulation
 
 VERSIONS: Final = (*RELEASED_VERSIONS, NEXT_VERSION)
 

@@ -10,7 +10,7 @@ from ostraka.database.commands import Put, encode
 from ostraka.database.machine import Database
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, SnapshotMeta, pack
-from ostraka.node.snapshots.state_location import APPLIED, Descriptor
+from ostraka.node.basics.state_location import APPLIED, Descriptor
 from ostraka.simulation.cluster.member import Image, SimulatedMember
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.table.memory_store import MemoryStore

@@ -16,7 +16,7 @@ from ostraka.consensus.raft.replica import Replica as RaftReplica
 from ostraka.database import commands
 from ostraka.model.ids import Index, NodeId, SaveToken
 from ostraka.model.requests import Entry, Kind, unpack
-from ostraka.simulation.tools.trace import LogChanged, LogEntry, Trace, node_name
+from ostraka.simulation.trace import LogChanged, LogEntry, Trace, node_name
 
 MAX_REQUESTS_SHOWN: Final = 3  # In the description of one entry.
 MAX_TEXT: Final = 24  # Characters of a key or a value that are shown.

@@ -7,7 +7,7 @@ from typing import Final
 from ostraka.model.ids import SECOND, Epoch, Index, Instant, NodeId
 from ostraka.model.requests import Entry
 from ostraka.simulation.oracles.log_recorder import name_both
-from ostraka.simulation.tools.trace import node_name
+from ostraka.simulation.trace import node_name
 
 
 class RecordedRunOracle:

@@ -11,7 +11,7 @@ from typing import Final
 
 from ostraka.database import mvcc
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
-from ostraka.node.snapshots.state_location import Descriptor, group_prefix
+from ostraka.node.basics.state_location import Descriptor, group_prefix
 from ostraka.simulation.cluster.base import BaseCluster
 
 Values = dict[bytes, bytes]

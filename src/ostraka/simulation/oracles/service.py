@@ -17,7 +17,7 @@ from typing import ClassVar, Final, NamedTuple, Protocol
 from ostraka.api.findings import find
 from ostraka.database.commands import ReadStatus
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Instant, NodeId
-from ostraka.node.health import Condition
+from ostraka.node.basics.health import Condition
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.simulation.cluster.base import BaseCluster
 

@@ -1,1 +1,1 @@
-"""Tools for simulated runs: sweeps over many seeds, shrinking of failures, traces, and a model checker."""
+"""Tools for simulated runs: sweeps over many seeds, shrinking of failures, views of traces, and a model checker."""

@@ -17,8 +17,8 @@ from ostraka.model.ids import Instant
 from ostraka.simulation.cluster.world import WORKLOADS, SeedFailed, World
 from ostraka.simulation.faults.fault_plan import PlannedFault, parse_fault
 from ostraka.simulation.faults.interventions import parse_all
-from ostraka.simulation.tools.scenario import Scenario
-from ostraka.simulation.tools.trace import Sink
+from ostraka.simulation.scenario import Scenario
+from ostraka.simulation.trace import Sink
 from ostraka.simulation.workloads.registers import Undecided
 
 CHUNK_SECONDS: Final = 2.0

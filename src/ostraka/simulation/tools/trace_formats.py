@@ -12,7 +12,7 @@ import msgspec
 
 from ostraka.model.ids import Instant, NodeId
 from ostraka.pages import base_style, without_tags
-from ostraka.simulation.tools.trace import (
+from ostraka.simulation.trace import (
     Answered,
     Arrived,
     Called,

@@ -20,11 +20,11 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 from ostraka.simulation.faults.interventions import parse_all
+from ostraka.simulation.scenario import Scenario
 from ostraka.simulation.tools import sweep
-from ostraka.simulation.tools.scenario import Scenario
 from ostraka.simulation.tools.sweep import Result
-from ostraka.simulation.tools.trace import Event
 from ostraka.simulation.tools.trace_formats import html
+from ostraka.simulation.trace import Event
 from ostraka.system.http_server import LoopbackHttpServer
 
 MAX_PAGES: Final = 6

@@ -31,14 +31,14 @@ from ostraka.model.ids import MILLISECOND, SECOND, Count, Duration, NodeId, Rng,
 from ostraka.model.requests import Request
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.data_loss import OlderDisks
 from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault, MemberChanges
 from ostraka.simulation.faults.node_changes import NodeChanges, Replacement
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.oracles.buckets import differences
-from ostraka.simulation.tools.trace import node_name
+from ostraka.simulation.simulation import Simulation
+from ostraka.simulation.trace import node_name
 from ostraka.simulation.workloads.histories import Call, RecordedWorkload
 
 CONVERGENCE_TIMEOUT: Final[Duration] = 30 * SECOND

@@ -24,7 +24,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.commands import Outcome as Decision
 from ostraka.sharding.groups.execution import revision_after
-from ostraka.simulation.tools.trace import TookEffect, Trace
+from ostraka.simulation.trace import TookEffect, Trace
 
 
 class CommitTimes:

@@ -17,11 +17,11 @@ from ostraka.client import AsyncClient, Get, Put, Version
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, Conflict, OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.oracles.service import TimedCall
 from ostraka.simulation.oracles.waits import ROUNDS_PER_TURN, check_waits
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall
 from ostraka.simulation.workloads.programs import Programs

@@ -24,7 +24,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 
 Program = Generator[commands.Command, Any, Value]
 

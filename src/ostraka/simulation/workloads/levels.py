@@ -24,7 +24,7 @@ from ostraka.model.ids import MILLISECOND, NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.histories import Call, Program, RecordedWorkload
 
 KEYS: Final = 3

@@ -25,7 +25,7 @@ from ostraka.server.auth.access import AccessControl
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.simulation.cluster.computer import MILLION
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.translation.locks import if_created_in
 
 RESPONSE_TIMEOUT: Final = 300 * MILLISECOND

@@ -31,11 +31,11 @@ from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url
 from ostraka.simulation.cluster.member_churn import start_change
 from ostraka.simulation.cluster.network import Link
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.signed_lies import signed
 from ostraka.simulation.oracles.frames import decode_message
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.verifying import Verifying
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.peers import wire

@@ -35,10 +35,10 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.oracles import hash_orders
 from ostraka.simulation.oracles.determinism import Determinism
+from ostraka.simulation.simulation import Simulation
 
 CHECKPOINT_BYTES: Final = 300  # So small that each run has many checkpoints.
 

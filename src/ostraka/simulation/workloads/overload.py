@@ -22,10 +22,10 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId, Rn
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.simulation.cluster.computer import MICROSECOND, Computer
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.oracles.service import TimedCall
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
 from ostraka.simulation.workloads.programs import Programs

@@ -20,7 +20,7 @@ from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 
 CHANGE_INTERVAL: Final[Duration] = 50 * MILLISECOND
 

@@ -19,9 +19,9 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.simulation import Simulation
 
 RESPONSE_TIMEOUTS: Final = (50, 200, 700)
 """Milliseconds after which a client stops waiting for a reply. Each run draws one value for all clients."""

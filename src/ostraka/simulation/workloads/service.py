@@ -16,11 +16,11 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.sustained import SUSTAINED_FAULTS, SickDisks, SustainedFault
 from ostraka.simulation.oracles.service import BURST_BYTES, REACTION_TIME, ServiceOracle, TimedCall, transfer_deadline
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
 from ostraka.simulation.workloads.programs import Programs

@@ -32,9 +32,9 @@ from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.commit_times import CommitTimes
 from ostraka.simulation.workloads.histories import Call, OperationFailed, RecordedWorkload
 from ostraka.simulation.workloads.permission_changes import PermissionChanges

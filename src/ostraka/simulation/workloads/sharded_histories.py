@@ -28,7 +28,7 @@ from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Rng, roll
 from ostraka.model.requests import Request
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.histories import OperationFailed
 from ostraka.simulation.workloads.sharded import Program, ShardedWorkload, Transaction
 

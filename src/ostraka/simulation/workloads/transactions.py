@@ -17,7 +17,7 @@ from ostraka.model.ids import Duration, Instant, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.registers import Attempt, Client, ClientOperation, Registers
 
 KEYS: Final = (b"k", b"k\0", b"ka", b"kb", b"l", b"m")

@@ -36,8 +36,8 @@ from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.keys import FakeSigner
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.oracles.signed_users import GUEST, SHARED, SignedUsersOracle
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import pick
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.transport.keys import NodeKey

@@ -26,7 +26,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.rpc.member import ServedBy
 from ostraka.server.services.watch import service as production
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import Router, ServerCall, ServerConnection

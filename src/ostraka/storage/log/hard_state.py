@@ -6,7 +6,7 @@ is never torn.
 
 For a group that recovers its log (`consensus.raft.log_recovery`), the file also says what was damaged. It also has the
 generation of the log (`node.divergence.rollback`), the tombstone of deleted replicas (`node.sharding.holdings`), and
-the cluster's members, which decide if a lost table can be filled again (`node.recovery.log_damage`).
+the cluster's members, which decide if a lost table can be filled again (`node.log_damage`).
 """
 
 from __future__ import annotations

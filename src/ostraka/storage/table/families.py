@@ -29,7 +29,7 @@ from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_library import let_forks_exit, rocksdict
 
 PREFIX_BYTES: Final = 13
-"""Length of the prefix of a group's keys: see `node.snapshots.state_location`."""
+"""Length of the prefix of a group's keys: see `node.basics.state_location`."""
 
 _GROUP: Final = ord("g")  # The first byte of this prefix.
 _HISTORY_START: Final = b"h"  # The first byte after the prefix: see `database.mvcc`.

@@ -25,7 +25,7 @@ from ostraka.database.rows.indexed import FIRST_UNINDEXED
 from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, GroupId
-from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, Descriptor, store_descriptor, stored_descriptor
+from ostraka.node.basics.state_location import APPLIED, DESCRIPTORS, Descriptor, store_descriptor, stored_descriptor
 from ostraka.sharding.commands import KeyRange
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.stores import open_store, open_without_writing

@@ -11,7 +11,7 @@ from ostraka.buckets.state.store import last_record
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, GroupId, Index
 from ostraka.model.machine import TableView
 from ostraka.model.placement import log_id
-from ostraka.node.snapshots.state_location import (
+from ostraka.node.basics.state_location import (
     APPLIED,
     DESCRIPTORS,
     decode_meta,

@@ -21,7 +21,7 @@ from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.errors import Corruption, StorageError
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP
 from ostraka.model.requests import Batch, Request, unpack
-from ostraka.node.snapshots.state_location import record_decoder
+from ostraka.node.basics.state_location import record_decoder
 from ostraka.sharding.commands import decode_command as decode_sharded_command
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.identity import FILE, RECOVER_ADVICE, Identity, read_identity

@@ -16,7 +16,7 @@ from ostraka.labs.raft.replica import common_length
 from ostraka.model import effects, events
 from ostraka.model.engine import Consensus
 from ostraka.model.ids import Duration, Instant, NodeId, Token
-from ostraka.simulation.tools import trace
+from ostraka.simulation import trace
 from ostraka.testing.directed_runs import DirectedCluster
 from ostraka.testing.engine_cluster import EngineMember
 

@@ -15,7 +15,7 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.requesters import NO_DEADLINE, RESERVE_DIVISOR
-from ostraka.node.clock import Timer
+from ostraka.node.basics.clock import Timer
 from ostraka.node.host_core import HostCore
 from ostraka.node.scheduling.accounts import Account, Flow
 from ostraka.node.scheduling.fair_queue import FairQueue

@@ -184,7 +184,7 @@ class WriteWindow(Gate):
 
 
 class SlowedWrites(Gate):
-    """The writes to a keyspace whose background work falls behind: see `node.tasks.backlog`."""
+    """The writes to a keyspace whose background work falls behind: see `node.basics.backlog`."""
 
     def __init__(self, waiting: WaitingCalls, keyspace: str) -> None:
         super().__init__(waiting, "background work must catch up with the writes")

@@ -24,9 +24,9 @@ from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import ReplicaState
 from ostraka.model.printed_ids import read_id
+from ostraka.node.basics.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_FREE_BYTES, Overview
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.server.monitoring.actors import Actor
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc

@@ -19,7 +19,7 @@ from ostraka.database.commands import Failure, LeaseId, LeaseRenew, LeaseRenewed
 from ostraka.errors import OstrakaError, Outdated, Overloaded
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.model.requests import Request
-from ostraka.node.clock import Timer
+from ostraka.node.basics.clock import Timer
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.sharding.open_keyspace import OpenKeyspace

@@ -49,7 +49,7 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.clock import Timer
+from ostraka.node.basics.clock import Timer
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN, TURN_TIME
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL

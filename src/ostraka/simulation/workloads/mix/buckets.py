@@ -17,7 +17,7 @@ from ostraka.client.buckets import AsyncRegister
 from ostraka.errors import NotExecuted
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Rng, roll
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.buckets import BucketClients, assert_none, bucket_of, operations_of
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
 

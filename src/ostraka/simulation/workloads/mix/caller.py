@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from ostraka.client import AsyncClient
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import NodeId, Rng, roll
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 
 T = TypeVar("T")
 

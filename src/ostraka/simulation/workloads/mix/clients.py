@@ -21,12 +21,12 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.client_process import ClientProcess
 from ostraka.simulation.cluster.settings import draw_tasks
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
 from ostraka.simulation.faults.upgrades import Upgrades
 from ostraka.simulation.oracles.keyspaces import DEFAULT, NEVER, KeyspaceOracle
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.buckets import BucketCalls
 from ostraka.simulation.workloads.mix.caller import Action, Caller, Clients, pick
 from ostraka.simulation.workloads.mix.keyspaces import DefaultCalls, KeyspaceCalls, ShardedCalls

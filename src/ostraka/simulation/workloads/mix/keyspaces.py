@@ -27,7 +27,6 @@ from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refu
 from ostraka.model.ids import Rng, roll
 from ostraka.node.sharding.read_rounds import MIN_READS_TO_WAIT
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.oracles.keyspaces import (
     PREFIX,
     KeyspaceCall,
@@ -36,6 +35,7 @@ from ostraka.simulation.oracles.keyspaces import (
     creation_name,
     deletion_name,
 )
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import Action, Caller, draw_weights, pick
 
 KEYS: Final = tuple(PREFIX + b"%d" % number for number in range(5))

@@ -13,7 +13,7 @@ from ostraka.api import etcd
 from ostraka.model.ids import NodeId
 from ostraka.server.rpc.keyspaces.readiness import confirm_node, lag
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.keyspaces import KEYS
 from ostraka.simulation.workloads.mix.plain_calls import CALL_TIMEOUT, PlainCall, PlainCalls
 from ostraka.transport.http2.errors import Status

@@ -9,7 +9,7 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT
 from ostraka.simulation.cluster.client_process import DELAY, Service
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import pick
 from ostraka.transport.http2.client import ClientConnection, Outcome
 

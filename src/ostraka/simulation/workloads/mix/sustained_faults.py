@@ -13,7 +13,7 @@ from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.node.group import Group
 from ostraka.server.rpc.keyspaces.readiness import lag
 from ostraka.simulation.cluster.network import Link
-from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.simulation import Simulation
 from ostraka.simulation.workloads.mix.caller import pick
 from ostraka.simulation.workloads.mix.keyspaces import KEYS
 from ostraka.simulation.workloads.mix.liveness import ATTEMPTS, Liveness

@@ -10,8 +10,8 @@ from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.model.ids import SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.requests import Request
 from ostraka.node.sharding.routes import Done
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.oracles.scripted_faults import ReplyChecker, Values
+from ostraka.simulation.simulation import Simulation
 
 DEFAULT: Final = "default"
 SHARDED: Final = "sharded"

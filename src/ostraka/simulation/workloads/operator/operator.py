@@ -24,14 +24,14 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults import faults
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults, name_of
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.scripted import SCRIPTED_FAULTS, OlderCopies, ScriptedFault
 from ostraka.simulation.faults.volumes import Volume, new_volume, snapshot_of
 from ostraka.simulation.oracles.scripted_faults import LastCopies, Values
-from ostraka.simulation.tools.trace import FaultInjected, FaultsEnded
+from ostraka.simulation.simulation import Simulation
+from ostraka.simulation.trace import FaultInjected, FaultsEnded
 from ostraka.simulation.workloads.operator.client import DEFAULT, KEYS, SHARDED, MarkingClient, values_of
 from ostraka.simulation.workloads.sharded import change_any_range
 

@@ -19,8 +19,8 @@ from ostraka.consensus.quorum import quorum_of
 from ostraka.errors import Corruption, MissingEntries
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, Index, NodeId
 from ostraka.model.requests import Members
+from ostraka.node.basics.state_location import members_stored, stored_descriptor
 from ostraka.node.host_core import HostCore
-from ostraka.node.snapshots.state_location import members_stored, stored_descriptor
 from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, Identity, read_identity
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.wal import Replay, Wal, has_all_records

@@ -13,7 +13,7 @@ from ostraka.node.divergence.rollback import OLDER_COPY, RollbackDetector
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
-from ostraka.node.recovery.log_damage import RECOVERS, has_quorum_without
+from ostraka.node.log_damage import RECOVERS, has_quorum_without
 from ostraka.transport.peers import wire
 
 

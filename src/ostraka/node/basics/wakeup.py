@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.model.ids import SECOND, Duration, Instant
-from ostraka.node.clock import Clock, Timer
+from ostraka.node.basics.clock import Clock, Timer
 
 
 class WakeupTimer:

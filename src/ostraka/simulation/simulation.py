@@ -24,8 +24,8 @@ from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.settings import ClusterConfig
 from ostraka.simulation.oracles.data_nodes import DataNodes
 from ostraka.simulation.oracles.oracle import Oracle
-from ostraka.simulation.tools.scenario import Scenario
-from ostraka.simulation.tools.trace import Paused, Sink
+from ostraka.simulation.scenario import Scenario
+from ostraka.simulation.trace import Paused, Sink
 
 ALARMS: Final = ("strangers", "fork", "tear")  # Keys of the problems that only an operator can cause.
 

@@ -18,9 +18,9 @@ from ostraka.database.commands import Keyspace
 from ostraka.database.features import Feature
 from ostraka.errors import NotLeader, OstrakaError, Refused
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
+from ostraka.node.group_parts.waiting_reads import Ready
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
-from ostraka.node.reads.waiting import Ready
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.sharding.steps import Work

@@ -21,9 +21,9 @@ from ostraka.model.ids import NodeId
 from ostraka.model.lineage import Lineage
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.divergence.clones import Clones
-from ostraka.node.divergence.foreign_nodes import ForeignNodes
 from ostraka.node.group import Group
+from ostraka.node.handshake.clones import Clones
+from ostraka.node.handshake.foreign_nodes import ForeignNodes
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits

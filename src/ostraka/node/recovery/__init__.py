@@ -1,1 +1,0 @@
-"""Recovery of a member whose disk is damaged, or an older copy."""

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.sqlite.store import SqliteStore
 from ostraka.storage.sqlite.writer import Writer
-from ostraka.storage.table.rocks_store import RocksStore
 
 HAS_ROCKSDB = find_spec("rocksdict") is not None
 WITHOUT_ROCKSDICT = Path(__file__).with_name("without_rocksdict")  # A folder for `PYTHONPATH`.

@@ -152,7 +152,7 @@ def test_the_map_has_each_folder_with_about_its_size() -> None:
     rows = re.findall(
         r"^\| \[(\w+)\]\S+ \| ([\d.]+) \|", section(ROOT / "docs/internals/architecture.md", "a-map"), re.M
     )
-    folders = {file.parent.name for file in ROOT.glob("src/ostraka/*/__init__.py")} - {"pages"}  # It has only HTML.
+    folders = {file.parent.name for file in ROOT.glob("src/ostraka/*/__init__.py")} - {"style_sheet"}
     assert {name for name, _ in rows} == folders
     for name, thousands in rows:
         lines = sum(file.read_text().count("\n") for file in (ROOT / "src/ostraka" / name).rglob("*.py"))

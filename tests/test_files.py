@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from ostraka.files import WholeFile
+from ostraka.system.whole_files import WholeFile
 
 
 def test_each_of_two_writers_leaves_its_whole_file(tmp_path):

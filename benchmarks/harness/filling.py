@@ -23,10 +23,10 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-from ostraka.storage.table.families import Families
-from ostraka.storage.table.rocks import new_cache, tuned
-from ostraka.storage.table.rocks_library import rocksdict
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks.families import Families
+from ostraka.storage.rocks.files import new_cache, tuned
+from ostraka.storage.rocks.library import rocksdict
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.table.table import MEMTABLE_BYTES, STORE_DIRECTORY
 
 AT_ONCE = 1000  # Puts in a transaction.

@@ -26,7 +26,7 @@ from benchmarks.harness.report import Row, Sample
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import await_idle, memory_kib
 from ostraka.client import AsyncClient, Put
-from ostraka.storage.table.rocks_store import MISSES_BEFORE_INDEX
+from ostraka.storage.rocks.store import MISSES_BEFORE_INDEX
 
 PUTS = Row("put-64", "put", 64)
 ROUND_SECONDS = 1.0

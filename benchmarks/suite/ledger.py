@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.ledger import Ledger, LedgerShard
 from ostraka.sharding.groups.shard import Shard
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks.store import RocksStore
 
 GROUP = 3  # The only data group.
 

@@ -22,7 +22,7 @@ from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import Descriptor
 from ostraka.node.group import TABLE_CACHE_BYTES
-from ostraka.storage.table import rocks_store
+from ostraka.storage.rocks import store as rocks_store
 
 PUTS_PER_COMMIT = 200
 PUTS_PER_FLUSH = 56_000

@@ -39,8 +39,8 @@ from ostraka.client import Client, Put
 from ostraka.model.ids import SECOND
 from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.server.process import platform
+from ostraka.storage.rocks import library as rocks_library
 from ostraka.storage.sqlite.store import SqliteStore
-from ostraka.storage.table import rocks_library
 
 KEYS = Data("/app/", 100_000, 256)
 OBJECTS = Data("/app/", 20_000, 3000)

@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, TypedDict, Unpack
-
-from ostraka.address_notes import TEST_VARIABLE as TEST_VARIABLE
-from ostraka.address_notes import note_address
+from typing import TYPE_CHECKING, Final, NoReturn, TypedDict, Unpack
 
 if TYPE_CHECKING:
     import ssl
@@ -22,6 +20,11 @@ if TYPE_CHECKING:
     from ostraka.client.durations import Seconds
 
 DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
+
+TEST_VARIABLE: Final = "PYTEST_OSTRAKA_DIRECTORY"
+"""The plugin's temporary directory, for child processes. Empty: the tests have asked for the environment's database."""
+NOTES_SUFFIX: Final = ".addresses"
+"""The file of `note_address` has the path of that directory, and this suffix. A file also works for child processes."""
 
 directory_for_tests: Callable[[], Path] | None = None
 """Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
@@ -119,6 +122,22 @@ def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequenc
         login = environment.complete_login(given, options.get("user", ""), options.get("password", ""))
         options["user"], options["password"] = login
     return target
+
+
+def note_address(address: Path | list[str]) -> Path | list[str]:
+    """Under pytest, tell the plugin that this test uses this address. `testing.exported` reads the notes."""
+    if directory := os.environ.get(TEST_VARIABLE):
+        import json
+
+        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]  # The last word is the test's phase.
+        line = json.dumps([test, str(address) if isinstance(address, Path) else address]) + "\n"
+        with suppress(OSError):  # A test must not fail for the sake of a warning.
+            notes = os.open(directory + NOTES_SUFFIX, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+            try:
+                os.write(notes, line.encode())
+            finally:
+                os.close(notes)
+    return address
 
 
 def endpoints_for_tests(client: AsyncClient) -> list[str] | None:

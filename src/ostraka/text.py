@@ -1,4 +1,4 @@
-"""Users' text at the boundary: one decoder for all text that Ostraka reads, and one escape for text that it shows.
+"""Users' text at the boundary: one decoder for all text that Ostraka reads, and escapes for text that it shows.
 
 Text is UTF-8. No other encoding is guessed, since a wrong guess silently changes a password or a key. The errors quote
 nothing of the text, which may be secret.
@@ -90,3 +90,8 @@ def printable(text: str) -> str:
 def printable_json(text: str) -> str:
     """As `printable`, for JSON without line breaks or tabs between its tokens. It keeps its meaning."""
     return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def without_tags(json: str) -> str:
+    """Escape "<" as JSON does, so that the browser sees no HTML tag in a page's data."""
+    return json.replace("<", "\\u003c")

@@ -26,7 +26,9 @@ from ostraka.node.flushing import Flusher
 from ostraka.server.process import platform
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.storage.log.log_end import noted_sequence
-from ostraka.storage.table import rocks, rocks_library, rocks_store
+from ostraka.storage.rocks import files as rocks
+from ostraka.storage.rocks import library as rocks_library
+from ostraka.storage.rocks import store as rocks_store
 from tests.backup.data_directories import values
 from tests.backup.people import CITIES, Person, people_of
 from tests.database.local_database import LocalDatabase

@@ -16,7 +16,7 @@ from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import Descriptor
-from ostraka.storage.table import rocks_store
+from ostraka.storage.rocks import store as rocks_store
 from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
 from tests.backup.random_databases import restored

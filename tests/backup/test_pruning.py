@@ -13,7 +13,7 @@ from ostraka.node.tasks.steps import Pause
 from ostraka.server.backup.pruning import RETRY_INTERVAL
 from ostraka.server.backup.series_writer import SeriesWriter
 from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES
-from ostraka.storage.table.rocks import Compactor
+from ostraka.storage.rocks.files import Compactor
 from tests.stores import HAS_ROCKSDB, STORE
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.machines import Volume, bytes_in

@@ -40,8 +40,8 @@ from ostraka.database.rows.table import MvccTable
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.basics.state_location import Descriptor
+from ostraka.storage.rocks import reader as rocks_read_only
 from ostraka.storage.stores import open_reader, open_store
-from ostraka.storage.table import rocks_read_only
 from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
 from tests.backup.random_databases import answers, random_database, restored

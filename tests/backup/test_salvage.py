@@ -20,9 +20,9 @@ from ostraka.errors import Corruption, Refused
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import APPLIED, Descriptor
 from ostraka.storage.log.segment import read_undamaged
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.salvage.manifest import read_versions
 from ostraka.storage.table.damage import mark_damaged
-from ostraka.storage.table.rocks_store import RocksStore
 from tests.backup.damaged_members import DOUBTS, KEYS, PASSWORD, directories, recovered, wrong_keys
 from tests.backup.data_directories import write
 from tests.backup.people import check_indexes, root_password

@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
+from ostraka.storage.rocks import library as rocks_library
 from ostraka.storage.sqlite.file import HEAD_ID, Connection
-from ostraka.storage.table import rocks_library
 from tests.backup.damaged_members import DOUBTS, directories, recovered, wrong_keys
 from tests.seeds import IS_SOAK
 from tests.storage.sqlite_files import FILE, contents_of, damage, reserve_bytes

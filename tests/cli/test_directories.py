@@ -16,7 +16,7 @@ from ostraka.client import Put
 from ostraka.database.commands import COMMAND_VERSION, ReadStatus
 from ostraka.embed.directory.node import BlockingDirectoryNode
 from ostraka.errors import ConfigurationError, Unavailable
-from ostraka.storage.table import rocks_library
+from ostraka.storage.rocks import library as rocks_library
 from tests.embed.addresses import free_addresses
 
 pytestmark = pytest.mark.medium

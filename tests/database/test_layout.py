@@ -16,7 +16,7 @@ from ostraka.database.layout import DEFAULT_TABLE
 from ostraka.database.row_kinds import CATALOG, DIGEST, NEITHER
 from ostraka.sharding.groups import group_layout
 from ostraka.storage.index.key_index import INDEX_LOG
-from ostraka.storage.table import families
+from ostraka.storage.rocks import families
 from tests.database.execution.examples import database_at, example
 
 ROOT = Path(__file__).parents[2]

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import ostraka
-from ostraka.address_notes import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.cli.serve.command import configure
+from ostraka.connecting import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.testing.exported import ExportedDatabases
 
 SLIPS = """

@@ -12,9 +12,9 @@ from ostraka.node.basics.flush_policy import FlushPolicy
 from ostraka.node.basics.state_location import group_prefix
 from ostraka.server.process import platform
 from ostraka.storage.log.wal import NEW_SEGMENT, segment_name
-from ostraka.storage.table.families import PREFIX_BYTES
-from ostraka.storage.table.rocks import MAX_SMALL_FLUSHED_FILES
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks.files import MAX_SMALL_FLUSHED_FILES
+from ostraka.storage.rocks.store import RocksStore
+from ostraka.storage.table.backing import PREFIX_BYTES
 from tests.stores import files_with_rows, needs_rocksdb
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("the files of a directory")]

@@ -27,7 +27,7 @@ from ostraka.embed.classes.definition import Definition, encode
 from ostraka.embed.replica import objects
 from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
-from ostraka.model.tagged import decode_tagged
+from ostraka.values.tagged import decode_tagged
 from tests.database.dict_table import DictTable
 from tests.releases import ROOT, check_out, needs_history
 

@@ -9,7 +9,7 @@ from ostraka.database.mvcc import decode_pair
 from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import DESCRIPTORS, stored_descriptor
-from ostraka.storage.table import rocks_store
+from ostraka.storage.rocks import store as rocks_store
 from tests.virtual.inside import InspectedCluster, InspectedNode
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]

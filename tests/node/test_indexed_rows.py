@@ -11,9 +11,9 @@ from ostraka.database.rows import indexed
 from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node import group
-from ostraka.storage.table import rocks_store
+from ostraka.storage.rocks import store as rocks_store
+from ostraka.storage.rocks.store import MIN_REFERRED_BYTES
 from ostraka.storage.table.memory_store import UNLIMITED
-from ostraka.storage.table.rocks_store import MIN_REFERRED_BYTES
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.stores import needs_rocksdb

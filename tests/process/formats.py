@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ostraka.harness.cluster import MemberProcess
+from ostraka.storage.rocks.store import NEWEST_FORMAT
 from ostraka.storage.stores import open_reader
-from ostraka.storage.table.rocks_store import NEWEST_FORMAT
 from ostraka.storage.table.table import STORE_DIRECTORY
 
 

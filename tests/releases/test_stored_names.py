@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ostraka import client, recipes
-from ostraka.model.tagged import decode_tagged, encode_tagged
+from ostraka.values.tagged import decode_tagged, encode_tagged
 
 CLASSES = {
     "ostraka.client.buckets": "BucketSession Quorums",
@@ -34,7 +34,7 @@ DECODING = """
 import sys
 import msgspec
 import ostraka.embed.node
-from ostraka.model.tagged import decode_tagged
+from ostraka.values.tagged import decode_tagged
 
 for name in sys.argv[1:]:
     print(decode_tagged(msgspec.msgpack.encode(["type", name]), "__main__").__name__)

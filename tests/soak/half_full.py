@@ -17,8 +17,8 @@ from pathlib import Path
 from random import Random
 
 from ostraka.client import AsyncClient
-from ostraka.files import directory_size
 from ostraka.harness.cluster import Cluster
+from ostraka.system.whole_files import directory_size
 from tests.soak.places import run
 from tests.timeouts import FOR_BULK_WORK
 

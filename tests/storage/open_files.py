@@ -13,7 +13,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks.store import RocksStore
 from tests.storage.table_steps import P
 
 LINUX = pytest.mark.skipif(sys.platform != "linux", reason="/proc makes the errors")

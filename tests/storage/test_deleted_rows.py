@@ -7,9 +7,9 @@ from queue import SimpleQueue
 import pytest
 
 from ostraka.errors import Overloaded
-from ostraka.storage.table import deleted_rows
-from ostraka.storage.table.deleted_rows import has_many_deleted
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks import deleted_rows
+from ostraka.storage.rocks.deleted_rows import has_many_deleted
+from ostraka.storage.rocks.store import RocksStore
 from tests.storage.table_steps import P
 from tests.stores import needs_rocksdb
 

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from ostraka.storage.table import deleted_rows, empty_ranges
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks import deleted_rows, empty_ranges
+from ostraka.storage.rocks.store import RocksStore
 from tests.stores import needs_rocksdb
 
 pytestmark = needs_rocksdb

@@ -9,9 +9,10 @@ from random import Random
 
 import pytest
 
-from ostraka.storage.table import history_files, rocks_store
-from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.storage.table.row_counts import RowCounts, read_row_counts
+from ostraka.storage.rocks import history_files
+from ostraka.storage.rocks import store as rocks_store
+from ostraka.storage.rocks.row_counts import RowCounts, read_row_counts
+from ostraka.storage.rocks.store import RocksStore
 from tests.storage.table_steps import LOOPS, P, flush
 from tests.stores import needs_rocksdb
 

@@ -13,10 +13,10 @@ import pytest
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import StorageError
 from ostraka.storage.index.key_index import INDEX_LOG, encode_settings
+from ostraka.storage.rocks import store as rocks_store
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.stores import open_reader
-from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import successor
-from ostraka.storage.table.rocks_store import RocksStore
 from tests.database.rows.indexed_histories import MISSES, IndexedHistory, visible_rows
 from tests.database.rows.table_histories import KEYS
 from tests.storage.open_files import LINUX

@@ -8,10 +8,10 @@ from queue import SimpleQueue
 
 import pytest
 
-from ostraka.files import directory_size
+from ostraka.storage.rocks import files as rocks
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.stores import open_reader
-from ostraka.storage.table import rocks
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.system.whole_files import directory_size
 from tests.storage.table_steps import LOOPS, P, compact, flush
 from tests.stores import needs_rocksdb
 

@@ -13,9 +13,9 @@ from threading import Event
 import pytest
 
 from ostraka.errors import NewerFormat
-from ostraka.files import directory_size
 from ostraka.storage.sqlite import file, tree
 from ostraka.storage.stores import open_reader, open_without_writing
+from ostraka.system.whole_files import directory_size
 from tests.database.large_results import MB, at_most
 from tests.seeds import long_search, share
 from tests.storage.sqlite_files import FILE, WAL, change, contents_of, free_held_space, opened, rows_of

@@ -14,8 +14,8 @@ import ostraka
 from ostraka.cli.__main__ import main
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
+from ostraka.storage.rocks import library as rocks_library
 from ostraka.storage.stores import only_version, open_reader, open_store, open_without_writing
-from ostraka.storage.table import rocks_library
 from ostraka.storage.table.damage import set_aside
 from tests import releases
 from tests.seeds import IS_SOAK

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.sqlite.store import SqliteStore
-from ostraka.storage.table.rocks_store import RocksStore
 from tests.storage.table_model import PREFIXES, SEEDS, Compared
 from tests.storage.table_steps import on_rocksdb
 

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from ostraka.storage.table import writeback
+from ostraka.storage.rocks import writeback
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has sync_file_range")
 

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.errors import StorageError
-from ostraka.files import WholeFile
 from ostraka.storage.table.damage import require_no_fault_of_the_process
 from ostraka.system import files, resources, windows_files
 from ostraka.system.error_texts import mentions
 from ostraka.system.mappings import discard_pages, sparse_mapping
+from ostraka.system.whole_files import WholeFile
 from tests.strict_renames import RenamedWhileOpen
 
 on_windows = pytest.mark.skipif(sys.platform != "win32", reason="only Windows has this rule")

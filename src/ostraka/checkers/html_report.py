@@ -14,7 +14,7 @@ import msgspec
 from ostraka.checkers.history import Keyed, Operation, Type, Value, brief
 from ostraka.checkers.linearization import Explanation
 from ostraka.checkers.search.cycles import Edge
-from ostraka.pages import base_style
+from ostraka.style_sheet import base_style
 
 MAX_TEXT: Final = 120  # Maximum number of characters of a call or a state.
 MAX_ELEMENTS: Final = 20  # Maximum number of elements of a state that are shown.

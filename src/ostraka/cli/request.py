@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
-from ostraka.address_notes import note_address
 from ostraka.cli.connection import (
     KEY_OPTIONS,
     SECRET_OPTIONS,
@@ -34,6 +33,7 @@ from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
+from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND

@@ -20,9 +20,9 @@ from ostraka.client.connections.endpoints import Endpoint
 from ostraka.client.connections.login import Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.errors import NotExecuted, Refused, Unavailable
-from ostraka.files import WholeFile
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.paths import require_local
+from ostraka.system.whole_files import WholeFile
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 

@@ -14,7 +14,7 @@ from string import Template
 from typing import Final
 
 from ostraka.model import key_layouts
-from ostraka.pages import base_style
+from ostraka.style_sheet import base_style
 
 SCRIPTS: Final = (
     *("gateway.js", "elements.js", "values.js", "monitoring.js", "problems.js", "picture.js", "charts.js"),

@@ -22,10 +22,10 @@ from ostraka.client import AsyncClient
 from ostraka.embed.calling.calls import Call, CallQueue, Queue
 from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
-from ostraka.links import open_checked
 from ostraka.model.consistency import ReadLevel, SessionToken
 from ostraka.server.process.server import full_disk_advice
 from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SECRET_FILE, WORKERS_LOCK
+from ostraka.system.links import open_checked
 from ostraka.system.locks import lock, unlock, unlock_before_close
 from ostraka.system.processes import parent_ids
 from ostraka.transport import clocks

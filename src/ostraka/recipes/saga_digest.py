@@ -22,8 +22,8 @@ from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from hashlib import sha256
 from typing import Any, Final
 
-from ostraka.client import typed_json
-from ostraka.model.declarations import fields_of
+from ostraka.values import typed_json
+from ostraka.values.declarations import fields_of
 
 DIGEST_CHARACTERS: Final = 32
 

@@ -37,7 +37,7 @@ class Progress(msgspec.Struct):
     failure: str = ""  # The reason why the saga is undone. While it is running: it is cancelled.
     change: str = ""  # A random id of the last change by an owner of the lock. Other changes keep it.
     following: str = ""  # The next step. Empty: none, or an older client has written the record.
-    tagged: dict[str, bytes] = {}  # The data and results that JSON would change, with their types: see `model.tagged`.
+    tagged: dict[str, bytes] = {}  # The data and results that JSON would change, with their types: see `values.tagged`.
     error: str = ""  # The error of the current step's last attempt, or the reason why the run waits.
     wake_at: int = 0  # The run sleeps until this time, in nanoseconds since 1970.
     steps: list[str] = []  # The steps of all programs that have worked on the run. Older releases record none.

@@ -1,7 +1,7 @@
 """The data and results in the record of a run. Steps get them only from there, so a resumed run equals a first one.
 
 Each value is stored as JSON, by the codec of its annotation. If it would not return from that as it was, it is also
-stored with the names of its types: see `model.tagged`.
+stored with the names of its types: see `values.tagged`.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from typing import Any, Final, get_args
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client import typed_json
-from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.failures import reason_of
-from ostraka.client.typed_json.losses import changes, is_loss
-from ostraka.client.typed_json.rules import dicts_for_records, json_of, refuse_outdated
 from ostraka.errors import ConfigurationError
-from ostraka.model.declarations import fields_of, types_of
-from ostraka.model.differences import differences, parts_of
-from ostraka.model.shapes import Shape, field_names, set_field
-from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.saga_records import DATA, Progress
+from ostraka.values import typed_json
+from ostraka.values.declarations import fields_of, types_of
+from ostraka.values.differences import differences, parts_of
+from ostraka.values.shapes import Shape, field_names, set_field
+from ostraka.values.tagged import decode_tagged, encode_tagged
+from ostraka.values.typed_json import Codec
+from ostraka.values.typed_json.failures import reason_of
+from ostraka.values.typed_json.losses import changes, is_loss
+from ostraka.values.typed_json.rules import dicts_for_records, json_of, refuse_outdated
 
 
 class RecordValues:

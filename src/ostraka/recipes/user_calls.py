@@ -21,12 +21,12 @@ from ostraka.client.connections.calls import KEEP_ALIVE, Calls
 from ostraka.client.connections.direct import uses_greenlets
 from ostraka.client.lease import RENEWALS_PER_TTL, AsyncLease
 from ostraka.client.running_work import is_stopping
-from ostraka.client.signals import is_from_signal
 from ostraka.client.threads import STEP_THREAD, LoopThread, has_program_ended
 from ostraka.client.watch import _mark_retrieved
 from ostraka.errors import OstrakaError
 from ostraka.recipes.base import Cancellation, await_user, is_async, log
 from ostraka.recipes.child_processes import with_own_signals
+from ostraka.system.signals import is_from_signal
 from ostraka.transport import clocks
 
 BLOCKED_AFTER: Final = 1.0  # Seconds without a response after which a loop for steps counts as blocked.

@@ -26,7 +26,6 @@ from queue import SimpleQueue
 from typing import Final, Protocol
 
 from ostraka.errors import Corruption, DirectoryInUse
-from ostraka.links import open_checked
 from ostraka.system.files import (
     OPENER,
     OpenDirectory,
@@ -37,6 +36,7 @@ from ostraka.system.files import (
     write_at,
     write_through,
 )
+from ostraka.system.links import open_checked
 from ostraka.system.locks import lock_after_exit, unlock_before_close
 from ostraka.system.users import make_private_directory
 

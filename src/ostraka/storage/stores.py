@@ -14,11 +14,12 @@ from pathlib import Path
 from ostraka.errors import ConfigurationError
 from ostraka.storage.disk import Observe, Post
 from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.rocks import library as rocks_library
+from ostraka.storage.rocks import reader as rocks_reader
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.salvage.manifest import has_unlisted_files
 from ostraka.storage.salvage.readable_rows import ReadableRows
-from ostraka.storage.table import rocks_library, rocks_read_only
 from ostraka.storage.table.damage import ASIDE, SQLITE_FILE
-from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import MEMTABLE_BYTES, Store
 
 
@@ -45,7 +46,7 @@ def open_reader(path: Path, cache_size: int = 32 << 20) -> ReadOnlyStore:
         from ostraka.storage.sqlite import reader
 
         return reader.open_reader(path, cache_size)
-    return rocks_read_only.ReadOnlyRocks(path, cache_size=cache_size)
+    return rocks_reader.ReadOnlyRocks(path, cache_size=cache_size)
 
 
 def open_without_writing(path: Path) -> ReadOnlyStore:
@@ -54,7 +55,7 @@ def open_without_writing(path: Path) -> ReadOnlyStore:
         from ostraka.storage.sqlite import reader
 
         return reader.open_without_writing(path)
-    return rocks_read_only.open_without_writing(path)
+    return rocks_reader.open_without_writing(path)
 
 
 def only_version(path: Path) -> ReadableRows | None:

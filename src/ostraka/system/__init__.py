@@ -1,4 +1,5 @@
-"""Calls to the operating system that differ between POSIX and Windows, named for their purpose.
+"""Calls to the operating system, named for their purpose.
 
-Each operation has both forms, and one is chosen at import. Other packages don't test the platform.
+An operation that differs between POSIX and Windows has both forms, and one is chosen at import. Other packages don't
+test the platform.
 """

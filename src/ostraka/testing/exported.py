@@ -14,7 +14,7 @@ _VARIABLES: Final = ("OSTRAKA_ENDPOINTS", "OSTRAKA_CLIENT_CONFIG")  # Importing 
 
 
 class ExportedDatabases:
-    """Compares the addresses of `address_notes` with those that were exported outside of tests."""
+    """Compares the addresses of `note_address` with those that were exported outside of tests."""
 
     def __init__(self, notes: Path, working_directory: Path) -> None:
         self._notes: Final = notes

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import pytest
 
-from ostraka.address_notes import NOTES_SUFFIX
+from ostraka.connecting import NOTES_SUFFIX
 from ostraka.errors import OstrakaError
 from ostraka.testing.database import StoredKey, TemporaryDatabase
 from ostraka.testing.exported import ExportedDatabases

@@ -43,7 +43,7 @@ _NAME: Final = re.compile(r"[^\s/#=,]+")
 
 
 class NodeKey:
-    """A member's private key. It signs this member's messages and verifies the others' (`node.basics.signing.Signer`)."""
+    """A member's private key. It signs this member's messages and verifies the others' (the node's `Signer`)."""
 
     def __init__(self, private: Ed25519PrivateKey) -> None:
         self.public: Final = private.public_key().public_bytes_raw()  # The public key, which has 32 bytes.

@@ -14,7 +14,7 @@ import msgspec
 import pydantic
 import pytest
 
-from ostraka.client.typed_json import Codec
+from ostraka.values.typed_json import Codec
 
 from .records import BERLIN, KINDS, TWICE, Price, record
 

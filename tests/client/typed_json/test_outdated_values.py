@@ -15,8 +15,8 @@ import pytest
 from pydantic import AfterValidator, BeforeValidator, Field, PlainSerializer, PlainValidator, WrapValidator
 
 from ostraka.client import Client
-from ostraka.client.typed_json import Codec
 from ostraka.recipes import Saga
+from ostraka.values.typed_json import Codec
 from tests.client.workers import member as member
 
 from .records import State

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ostraka.client.collections.row_types import RowType
-from ostraka.client.typed_json import Codec, encode
-from ostraka.client.typed_json.nodes import node_of
+from ostraka.values.typed_json import Codec, encode
+from ostraka.values.typed_json.nodes import node_of
 
 
 @dataclass

@@ -18,9 +18,9 @@ import pydantic
 import pytest
 
 from ostraka.client import Client
-from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.rules import refuse_outdated
 from ostraka.recipes import Saga
+from ostraka.values.typed_json import Codec
+from ostraka.values.typed_json.rules import refuse_outdated
 from tests.client.workers import member as member
 
 from .records import Price, State, record

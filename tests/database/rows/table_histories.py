@@ -9,8 +9,8 @@ from queue import SimpleQueue
 
 from ostraka.database.mvcc import stub_of
 from ostraka.database.rows.table import MvccTable
+from ostraka.storage.rocks import store as rocks_store
 from ostraka.storage.stores import open_store
-from ostraka.storage.table import rocks_store
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.table import Store, Table
 from tests.database.rows.change_rows import change_row, original_of, present_key

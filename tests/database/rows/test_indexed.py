@@ -17,11 +17,11 @@ from ostraka.database.rows.indexed import FIRST_UNINDEXED, INDEX_SETTINGS
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption, StorageError
 from ostraka.storage.index.key_index import INDEX_LOG
+from ostraka.storage.rocks import store as rocks_store
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.stores import open_reader
-from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import Batch, successor
 from ostraka.storage.table.memory_store import MemoryStore
-from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Table
 from tests.database.rows.change_rows import change_row, original_of
 from tests.database.rows.indexed_histories import MISSES, OTHER_KEYS, IndexedHistory, visible_rows

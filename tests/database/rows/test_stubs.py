@@ -10,7 +10,7 @@ from ostraka.database import mvcc, results
 from ostraka.database.deletions import steps
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption
-from ostraka.storage.table import rocks_store
+from ostraka.storage.rocks import store as rocks_store
 from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase

@@ -15,8 +15,8 @@ from ostraka.node.basics import flush_policy
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.process import main as program
 from ostraka.storage.disk import ThreadDisk, _ThreadFile
-from ostraka.storage.table import rocks_store
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks import store as rocks_store
+from ostraka.storage.rocks.store import RocksStore
 
 SERVER = (sys.executable, "-P", __file__, "serve")
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"

@@ -24,9 +24,9 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.wal import Wal
+from ostraka.storage.rocks.store import _FORMAT_KEY
 from ostraka.storage.sqlite import file as sqlite_file
 from ostraka.storage.stores import open_store
-from ostraka.storage.table.rocks_store import _FORMAT_KEY
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import STEADY, Start
 from tests.process.disks.damage import SEGMENT, bytes_of, flip, log_after_failure

@@ -13,8 +13,8 @@ from ostraka.cli.__main__ import main
 from ostraka.model.ids import SECOND
 from ostraka.node.basics import flush_policy
 from ostraka.storage import disk
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.sqlite.writer import Writer
-from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.system import files
 from ostraka.transport.peers import peer_connection
 

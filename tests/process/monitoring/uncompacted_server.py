@@ -8,7 +8,8 @@ from __future__ import annotations
 import sys
 
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
-from ostraka.storage.table import live_data, rocks_store
+from ostraka.storage.rocks import live_data
+from ostraka.storage.rocks import store as rocks_store
 
 make_options = rocks_store.tuned
 

@@ -23,9 +23,9 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.basics.state_location import Descriptor
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.rocks.store import FORMAT, INDEX_FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.stores import open_reader
 from ostraka.storage.table.backing import successor
-from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.table.table import STORE_DIRECTORY
 from tests.process.conftest import COMMAND, STEADY
 from tests.process.formats import has_newest_format

@@ -10,8 +10,8 @@ import pytest
 
 from ostraka.errors import StorageError
 from ostraka.server.process.platform import ServerPlatform
+from ostraka.storage.rocks.store import RocksStore
 from ostraka.storage.sqlite.store import SqliteStore
-from ostraka.storage.table.rocks_store import RocksStore
 from tests.stores import needs_rocksdb
 
 pytestmark = pytest.mark.medium

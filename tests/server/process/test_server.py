@@ -19,7 +19,6 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import MemberInfo, Publish, encode
 from ostraka.errors import ConfigurationError, StorageError, WrongIdentity
-from ostraka.files import directory_size
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.server.basics.config import ServerConfig
@@ -30,6 +29,7 @@ from ostraka.server.process import server as server_module
 from ostraka.server.process.server import Server, full_disk_advice
 from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.system.resources import raise_file_limit
+from ostraka.system.whole_files import directory_size
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.peers import wire
 from tests.server.ports import TEST_TIMEOUT, Grpc, Port

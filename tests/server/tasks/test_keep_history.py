@@ -9,9 +9,9 @@ import pytest
 
 from ostraka.embed import Node
 from ostraka.errors import Compacted, Corruption, NoSpace
-from ostraka.files import directory_size
 from ostraka.server.basics.config import DAY, Retention
 from ostraka.server.monitoring.needed_space import largest_snapshot, snapshot_headroom
+from ostraka.system.whole_files import directory_size
 from ostraka.transport.keys import make_keys
 from tests.seeds import long_search
 from tests.virtual.cluster import until, virtual_cluster

@@ -12,8 +12,8 @@ from threading import Event
 import pytest
 
 from ostraka.errors import NoSpace
+from ostraka.storage.rocks import library as rocks_library
 from ostraka.storage.sqlite import reader
-from ostraka.storage.table import rocks_library
 from tests.storage.sqlite_files import FILE, WAL
 from tests.virtual.cluster import until, virtual_cluster
 from tests.virtual.system.machines import Volume

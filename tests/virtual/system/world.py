@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 import greenlet
 
-from ostraka.storage.table import writeback
+from ostraka.storage.rocks import writeback
 
 from . import tls  # noqa: F401 - it registers its replacements.
 from .machines import Machine, virtual_datetime

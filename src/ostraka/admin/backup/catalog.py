@@ -26,10 +26,10 @@ from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, backup_of, time_
 from ostraka.backup.complete.survey import survey
 from ostraka.backup.restoring.local_files import LocalFiles
 from ostraka.errors import Corruption, Refused, StorageError
-from ostraka.files import WholeFile
 from ostraka.model.paths import require_local
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from ostraka.system.users import make_private_directory
+from ostraka.system.whole_files import WholeFile
 
 MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
 

@@ -21,7 +21,7 @@ from ostraka.backup.complete.manifest import MANIFEST
 from ostraka.backup.complete.schedule import BackupJob
 from ostraka.backup.complete.survey import Survey
 from ostraka.client import Client
-from ostraka.files import WholeFile
+from ostraka.system.whole_files import WholeFile
 
 CHOICES_SUFFIX: Final = ".chosen"  # After the name of the `BackupRecord`. Each line has the number of a backup.
 

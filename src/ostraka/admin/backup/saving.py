@@ -51,10 +51,10 @@ from ostraka.client.bucket_creation import LIST
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
-from ostraka.files import WholeFile
 from ostraka.mirror.clusters import Side, settings_of
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.paths import spelling_doubt
+from ostraka.system.whole_files import WholeFile
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
 

@@ -17,10 +17,10 @@ from typing import Any, Final, Protocol, TypeVar
 
 from ostraka.backup.scratch import scratch_directory
 from ostraka.errors import ConfigurationError
-from ostraka.files import WholeFile
 from ostraka.model.paths import NEEDS_BOTO3, S3_ENCRYPTION, parse_s3_url, s3_encryption
 from ostraka.system.files import OPENER, delete, replace, sync_directory
 from ostraka.system.users import make_private_directory
+from ostraka.system.whole_files import WholeFile
 
 OnBytes = Callable[[int], None]
 """Gets the size of each chunk of a transfer. It is called in several threads."""

@@ -10,8 +10,8 @@ import msgspec
 
 from ostraka.backup.complete.manifest import Manifest
 from ostraka.database.commands import Series
-from ostraka.files import WholeFile
 from ostraka.model.paths import is_url, parse_s3_url
+from ostraka.system.whole_files import WholeFile
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.

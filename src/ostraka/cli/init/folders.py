@@ -17,10 +17,10 @@ from ostraka.cli.init.settings_file import merged, read_value
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.errors import ConfigurationError
-from ostraka.files import WholeFile
 from ostraka.model.paths import CONFIG_DIR
 from ostraka.system.files import replace, sync_directory
 from ostraka.system.users import make_private_directory, protect_new_directory
+from ostraka.system.whole_files import WholeFile
 from ostraka.transport.certificates.revoked_keys import REVOKED_FILE, content_of, merge_revoked, read_revoked
 from ostraka.transport.urls import endpoint, listen_url
 

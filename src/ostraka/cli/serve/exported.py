@@ -17,9 +17,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ostraka.address_notes import note_address
 from ostraka.cli.serve.places import has_data
 from ostraka.cli.serve.settings import Setting
+from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.server.basics.config import ServerConfig
 from ostraka.transport.urls import DIRECTORY_PREFIXES

@@ -35,11 +35,11 @@ from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.transactions import AsyncTransaction, Result
-from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import Bookmark
 from ostraka.errors import AlreadyExists, Conflict
 from ostraka.model import key_layouts
-from ostraka.model.shapes import get_field
+from ostraka.values.shapes import get_field
+from ostraka.values.typed_json.rules import ValueRule
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient

@@ -23,10 +23,10 @@ from ostraka.client.collections.many_keys import key_list
 from ostraka.client.collections.planner import RangeKeywords
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
-from ostraka.client.signals import may_run_handler
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking
 from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
+from ostraka.system.signals import may_run_handler
 
 if TYPE_CHECKING:
     from ostraka.client.blocking import Transaction

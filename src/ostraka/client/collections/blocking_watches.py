@@ -9,9 +9,9 @@ from typing import Any, Self
 from ostraka.client.collections.following import AsyncFollower, Restart, RowBatch
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch
-from ostraka.client.signals import may_run_handler
 from ostraka.client.threads import BlockingContext, Result, ThreadShare, blocking, releasing
 from ostraka.client.watch import Item
+from ostraka.system.signals import may_run_handler
 
 
 def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Result]) -> Result:

@@ -23,10 +23,10 @@ from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
-from ostraka.client.signals import is_from_signal
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.client.typed_json.nodes import node_of
 from ostraka.errors import Refused
+from ostraka.system.signals import is_from_signal
+from ostraka.values.typed_json.nodes import node_of
 
 if TYPE_CHECKING:
     from ostraka.client.collections.asynchronous import AsyncCollection

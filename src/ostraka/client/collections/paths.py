@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, get_args
 import msgspec
 
 from ostraka.client.collections.keys import Step
-from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, hints_of, item_types, types_of
+from ostraka.values.declarations import DeclaredField, Types, classes_of, fields_of, hints_of, item_types, types_of
 
 _LISTS: Final = (
     list,

@@ -19,7 +19,7 @@ from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.model.shapes import SCALARS
+from ostraka.values.shapes import SCALARS
 
 if TYPE_CHECKING:
     from ostraka.client.collections.conditions import FieldTest

@@ -23,8 +23,8 @@ from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.operations import prefix_end
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.client.typed_json.corrections import SUFFIX, is_correction
 from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
+from ostraka.values.typed_json.corrections import SUFFIX, is_correction
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient

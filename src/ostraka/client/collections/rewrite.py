@@ -14,11 +14,11 @@ from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.corrections import SUFFIX
-from ostraka.client.typed_json.failures import reason_of
 from ostraka.errors import Refused, TooLarge
-from ostraka.model.declarations import fields_of
+from ostraka.values.declarations import fields_of
+from ostraka.values.typed_json import Codec
+from ostraka.values.typed_json.corrections import SUFFIX
+from ostraka.values.typed_json.failures import reason_of
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient

@@ -13,14 +13,14 @@ import msgspec.inspect
 from ostraka.client.collections.keys import KeyField, encode_key, field_values, is_incomplete, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField, Unsearchable
 from ostraka.client.collections.validation import Update
-from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.failures import reason_of, validation_error_in, without_values
-from ostraka.client.typed_json.losses import excluded_fields
-from ostraka.client.typed_json.nodes import node_of
-from ostraka.client.typed_json.rules import ValueRule, dicts_for_records, is_exact, refuse_outdated
-from ostraka.client.typed_json.tables import load_columns
 from ostraka.errors import Refused
-from ostraka.model.declarations import fields_of, is_model
+from ostraka.values.declarations import fields_of, is_model
+from ostraka.values.typed_json import Codec
+from ostraka.values.typed_json.failures import reason_of, validation_error_in, without_values
+from ostraka.values.typed_json.losses import excluded_fields
+from ostraka.values.typed_json.nodes import node_of
+from ostraka.values.typed_json.rules import ValueRule, dicts_for_records, is_exact, refuse_outdated
+from ostraka.values.typed_json.tables import load_columns
 
 MAX_CACHED_FIELDS: Final = 1000  # A class that has described more fields and paths forgets them all.
 

@@ -20,11 +20,11 @@ import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key, field_values, in_order, json_type, seconds_of
 from ostraka.client.collections.paths import Part, parts_of
-from ostraka.client.typed_json.frozen_dates import real_class, real_value
-from ostraka.client.typed_json.hooks import hooks_of
 from ostraka.errors import Refused
-from ostraka.model.declarations import classes_of, fields_of, is_model
-from ostraka.model.shapes import SCALARS, get_field
+from ostraka.values.declarations import classes_of, fields_of, is_model
+from ostraka.values.shapes import SCALARS, get_field
+from ostraka.values.typed_json.frozen_dates import real_class, real_value
+from ostraka.values.typed_json.hooks import hooks_of
 
 _NUMBERS: Final = (int, float, Decimal)
 _CONTAINERS: Final = (tuple, list, set, frozenset, dict)

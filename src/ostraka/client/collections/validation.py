@@ -13,13 +13,16 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from ostraka.client.typed_json import Codec
-from ostraka.client.typed_json.aliases import AliasedInput, takes_names, validator_of_fields
-from ostraka.client.typed_json.failures import failures_of, is_validation_error, without_values
-from ostraka.client.typed_json.hooks import hooks_of, run_hooks
-from ostraka.client.typed_json.losses import keeps_data, refuse_excluded
-from ostraka.client.typed_json.nodes import node_of
-from ostraka.client.typed_json.rules import (
+from ostraka.values.declarations import fields_of
+from ostraka.values.differences import Difference, Steps, parts_of, with_part
+from ostraka.values.shapes import SCALARS, get_field, set_field
+from ostraka.values.typed_json import Codec
+from ostraka.values.typed_json.aliases import AliasedInput, takes_names, validator_of_fields
+from ostraka.values.typed_json.failures import failures_of, is_validation_error, without_values
+from ostraka.values.typed_json.hooks import hooks_of, run_hooks
+from ostraka.values.typed_json.losses import keeps_data, refuse_excluded
+from ostraka.values.typed_json.nodes import node_of
+from ostraka.values.typed_json.rules import (
     changed_parts,
     has_left_the_clock,
     is_among,
@@ -28,10 +31,7 @@ from ostraka.client.typed_json.rules import (
     overlaps,
     unstable_parts,
 )
-from ostraka.client.typed_json.runs import Run, runs_for
-from ostraka.model.declarations import fields_of
-from ostraka.model.differences import Difference, Steps, parts_of, with_part
-from ostraka.model.shapes import SCALARS, get_field, set_field
+from ostraka.values.typed_json.runs import Run, runs_for
 
 
 class Update:

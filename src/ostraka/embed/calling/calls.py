@@ -64,13 +64,13 @@ from ostraka.model.consistency import ReadLevel, SessionToken
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requesters import GONE, RESERVE_DIVISOR
 from ostraka.model.requests import Request
-from ostraka.model.tagged import decode_tagged
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Waits, proposal
 from ostraka.transport.peers.wire import MAX_FRAME
+from ostraka.values.tagged import decode_tagged
 
 MAX_WAITING_CALLS: Final = 100_000  # Above this, calls are refused.
 MAX_OPEN_REQUESTS: Final = 16  # Unanswered requests. The cluster keeps more replies of a session.

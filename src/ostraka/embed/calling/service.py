@@ -22,12 +22,12 @@ from ostraka.errors import ConfigurationError, NewerFormat, TimedOut
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
-from ostraka.model.shapes import Shape
 from ostraka.server.rpc.calls import NOT_EXECUTED, Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps, Wait
 from ostraka.translation.refusals import TIMED_OUT, Refusal
 from ostraka.transport.http2.errors import Status
+from ostraka.values.shapes import Shape
 
 PERMISSION_PREFIX: Final = "objects/"  # Permissions for this and an object's name, as a key, apply to the object.
 MAX_WAIT: Final[Duration] = 2 * SECOND  # For results from other members. Then the client repeats its call.

@@ -29,10 +29,10 @@ from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.state.order import declares_set, in_order
 from ostraka.embed.state.snapshots import StateFormat
 from ostraka.errors import ConfigurationError, NotSupported, Refused
-from ostraka.model.declarations import classes_of, fields_of, types_of
-from ostraka.model.differences import Difference, corrected, differences, encode_corrections, is_plainly_same
-from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
-from ostraka.model.tagged import LARGEST, SMALLEST
+from ostraka.values.declarations import classes_of, fields_of, types_of
+from ostraka.values.differences import Difference, corrected, differences, encode_corrections, is_plainly_same
+from ostraka.values.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
+from ostraka.values.tagged import LARGEST, SMALLEST
 
 R = TypeVar("R")
 Parameters = dict[str, bytes]

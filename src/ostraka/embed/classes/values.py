@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from ostraka.database.commands import LOGIC
 from ostraka.embed.classes.fingerprint import SHARED, Part, Walk, first_contents
-from ostraka.model.shapes import field_names
+from ostraka.values.shapes import field_names
 
 MAX_ITEM_DEPTH: Final = 3  # Items that are nested more deeply count only as a part of their container.
 

@@ -17,8 +17,8 @@ from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.classes.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
 from ostraka.embed.replica.signals import is_from_signal
 from ostraka.embed.state.fields import keep_foreign_fields
-from ostraka.model.differences import corrected
-from ostraka.model.shapes import Shape
+from ostraka.values.differences import corrected
+from ostraka.values.shapes import Shape
 
 
 class Envelope(msgspec.Struct, array_like=True, gc=False):

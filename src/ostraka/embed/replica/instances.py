@@ -24,7 +24,7 @@ from ostraka.embed.replica.mode import Mode
 from ostraka.embed.replica.results import LocalResults, Results
 from ostraka.embed.replica.signals import is_from_signal
 from ostraka.embed.state.snapshots import Snapshot
-from ostraka.model.shapes import SCALARS
+from ostraka.values.shapes import SCALARS
 
 MAX_REPEATED_CALLS: Final = 16  # When failures have repeated more calls in total, the object's state is saved.
 

@@ -24,9 +24,9 @@ from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.classes.program import code_of, fingerprint_of
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
-from ostraka.links import open_checked
-from ostraka.model.shapes import SCALARS, field_names
 from ostraka.system.files import replace, write_at
+from ostraka.system.links import open_checked
+from ostraka.values.shapes import SCALARS, field_names
 
 CHECKSUM_SHARE: Final = 0.05  # The share of a member's time that checksums of the state may take,
 CHECKSUM_BURST: Final = 0.1  # and the seconds of it that a quiet member saves up.

@@ -20,8 +20,8 @@ import msgspec
 from ostraka.database.sessions import MAX_REPLIES
 from ostraka.embed.classes.definition import Method, fits_future, is_declared
 from ostraka.embed.replica.signals import is_from_signal
-from ostraka.model.differences import differences, is_plainly_same, with_part
-from ostraka.model.tagged import encode_tagged
+from ostraka.values.differences import differences, is_plainly_same, with_part
+from ostraka.values.tagged import encode_tagged
 
 MAX_KEPT_BYTES: Final = 32 << 20  # Maximum size of the unacknowledged results in memory.
 MAX_STORED_BYTES: Final = 1 << 20  # The same in a checkpoint.

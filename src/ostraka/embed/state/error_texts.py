@@ -7,7 +7,7 @@ import traceback
 from typing import Final
 
 from ostraka.errors import OstrakaError
-from ostraka.model.shapes import TooDeep
+from ostraka.values.shapes import TooDeep
 
 _NAME_ONLY_TYPES: Final = (OstrakaError, TooDeep, TypeError, AttributeError, NameError, ImportError)
 # The parts of the messages of msgspec, enum, zoneinfo and `Unfit` that have only names.

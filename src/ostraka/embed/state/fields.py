@@ -12,7 +12,7 @@ import msgspec
 
 from ostraka.embed.state.order import in_order
 from ostraka.errors import ConfigurationError
-from ostraka.model.shapes import SCALARS, field_names, set_field
+from ostraka.values.shapes import SCALARS, field_names, set_field
 
 _FOREIGN: Final = "_foreign_fields"  # The attribute of a record with these fields, each one encoded.
 _encode: Final = msgspec.msgpack.Encoder().encode

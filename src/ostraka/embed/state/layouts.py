@@ -15,8 +15,8 @@ from msgspec import inspect
 
 from ostraka.embed.state.fields import refuse_renaming
 from ostraka.errors import ConfigurationError
-from ostraka.model.shapes import field_names
-from ostraka.model.tagged import encode_tagged
+from ostraka.values.shapes import field_names
+from ostraka.values.tagged import encode_tagged
 
 _RECORD: Final = "record"
 # The types that are loaded as other types without an annotation. All records count as one, so they can be renamed.

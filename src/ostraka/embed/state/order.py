@@ -8,7 +8,7 @@ from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
-from ostraka.model.shapes import SCALARS, field_names, set_field
+from ostraka.values.shapes import SCALARS, field_names, set_field
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 

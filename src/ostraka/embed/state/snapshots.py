@@ -1,7 +1,7 @@
 """The stored state of a replicated object: a dict with its attributes, in msgpack.
 
 An attribute is decoded by its annotation in the class, or by the type of its initial value, or as plain data. If that
-would not give the same value again, it is stored in the slower tagged encoding (`model.tagged`).
+would not give the same value again, it is stored in the slower tagged encoding (`values.tagged`).
 
 *Another code* is another version of the application's class, as in a rolling upgrade. A *foreign* attribute is one that
 only that version has. It is preserved, like an unknown field in protobuf.
@@ -23,8 +23,8 @@ from ostraka.embed.state.fields import keep_foreign_fields, restore_own_fields
 from ostraka.embed.state.layouts import Layout, declared_parts
 from ostraka.embed.state.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
-from ostraka.model.shapes import SCALARS, Shape
-from ostraka.model.tagged import decode_tagged, encode_tagged, split_tagged
+from ostraka.values.shapes import SCALARS, Shape
+from ostraka.values.tagged import decode_tagged, encode_tagged, split_tagged
 
 _TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
 _PLAIN: Final = SCALARS | {list, dict}

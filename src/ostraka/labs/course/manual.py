@@ -26,7 +26,7 @@ from pygments.lexers.special import TextLexer
 from pygments.util import ClassNotFound
 
 import ostraka
-from ostraka.pages import base_style
+from ostraka.style_sheet import base_style
 
 LESSONS: Final = {
     "/docs/start/election.md": "Election",

@@ -14,8 +14,9 @@ import msgspec
 from ostraka.labs import load
 from ostraka.labs.lesson import SETTINGS, Lab
 from ostraka.labs.page.runs import LabRun, PageStep
-from ostraka.pages import base_style, without_tags
 from ostraka.simulation.tools import trace_formats
+from ostraka.style_sheet import base_style
+from ostraka.text import without_tags
 
 SCRIPTS: Final = ("clip.js", "stage.js", "panels.js", "player.js")
 

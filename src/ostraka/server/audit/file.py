@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.errors import ConfigurationError
-from ostraka.links import open_checked
 from ostraka.server.audit.lines import MAX_LINE_BYTES
 from ostraka.system.files import NO_BLOCK, set_blocking
+from ostraka.system.links import open_checked
 from ostraka.system.users import protect_file
 
 STANDARD_OUTPUT: Final = Path("-")

@@ -24,7 +24,7 @@ On Linux and macOS it also counts the time while the machine sleeps, so that no 
 
 
 class LoopClock:
-    """`node.basics.clock.Clock` on an asyncio loop. An exception ends the turn; its other callbacks run in the next one."""
+    """The node's `Clock` on an asyncio loop. An exception ends the turn; its other callbacks run in the next one."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop: Final = loop

@@ -15,12 +15,12 @@ from typing import Final
 
 from ostraka.database.commands import COMMAND_VERSION, Node
 from ostraka.errors import ConfigurationError
-from ostraka.files import WholeFile
 from ostraka.model.ids import NodeId
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.basics.identity import added_member_id
 from ostraka.server.connections.sockets import bind
 from ostraka.storage.disk import make_directories
+from ostraka.system.whole_files import WholeFile
 from ostraka.transport.urls import endpoint
 
 JOINING_FILE: Final = "joining"  # Has the id of the disk, until the data directory has an identity.

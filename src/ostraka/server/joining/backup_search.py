@@ -18,7 +18,6 @@ from ostraka.backup.complete.manifest import Manifest
 from ostraka.backup.complete.schedule import ClusterFlags
 from ostraka.backup.complete.survey import Survey, survey
 from ostraka.errors import OstrakaError
-from ostraka.files import WholeFile
 from ostraka.model.ids import SECOND
 from ostraka.model.paths import is_url
 from ostraka.server.backup.auto_restore import PendingRestore
@@ -26,6 +25,7 @@ from ostraka.server.basics import loop_clock
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.joining.waiting.rule import Plan, Search, Tip, newest_backup, passed_over
 from ostraka.storage.disk import make_directories
+from ostraka.system.whole_files import WholeFile
 from ostraka.transport import clocks
 from ostraka.transport.urls import endpoint, is_valid
 

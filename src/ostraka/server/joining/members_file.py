@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from ostraka.errors import ConfigurationError
-from ostraka.files import WholeFile
+from ostraka.system.whole_files import WholeFile
 from ostraka.text import decode_text
 from ostraka.transport.urls import endpoint, is_valid
 

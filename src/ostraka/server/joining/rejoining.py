@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.errors import ConfigurationError, Unavailable
-from ostraka.files import WholeFile
 from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.server.auth.passwords import RunInThread
 from ostraka.server.basics.config import ServerConfig
@@ -24,6 +23,7 @@ from ostraka.server.joining.bootstrap import REMOVED_FILE
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import RESERVE_FILE
 from ostraka.system.files import replace, sync_directory
+from ostraka.system.whole_files import WholeFile
 
 REJOIN_FILE: Final = "rejoin-id"
 

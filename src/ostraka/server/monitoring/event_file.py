@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from ostraka.api.monitoring import Event
-from ostraka.links import open_checked
 from ostraka.server.basics.records import MAX_EVENTS
+from ostraka.system.links import open_checked
 from ostraka.system.users import protect_file
 
 

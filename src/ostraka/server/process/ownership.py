@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ostraka.links import check_link
+from ostraka.system.links import check_link
 from ostraka.system.users import ROOT, give, is_root, protect_directory, walk_safely
 
 SEARCH_INTERVAL = 1.0  # Seconds.

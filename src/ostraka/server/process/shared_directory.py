@@ -22,10 +22,10 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from ostraka.links import open_checked
 from ostraka.server.connections.sockets import bind_until_closed
 from ostraka.storage.disk import LOCK
 from ostraka.system.files import OPENER
+from ostraka.system.links import open_checked
 from ostraka.system.locks import lock, unlock
 from ostraka.transport import clocks
 from ostraka.transport.urls import SOCKET as SOCKET

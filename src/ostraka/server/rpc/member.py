@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
@@ -10,13 +10,14 @@ from ostraka.api.packing import Packer
 from ostraka.database.access.users import Caller
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.model.ids import Duration, Epoch, Instant, NodeId
+from ostraka.model.ids import Duration, Epoch, Instant
 from ostraka.model.machine import Query, QueryResult
 from ostraka.model.requesters import GONE
 from ostraka.node.basics.metrics import Histogram
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.basics.config import ServerConfig
 from ostraka.server.basics.records import Records
 from ostraka.server.basics.store_readers import StoreReaders
 from ostraka.server.rpc.admission.gates import Gates
@@ -81,16 +82,9 @@ class Member:
         self,
         host: Host,
         group: Group,
-        addresses: Mapping[NodeId, str],
+        config: ServerConfig,
         *,
-        request_timeout: Duration,
-        leader_timeout: Duration,
-        max_request_bytes: int,
-        max_txn_ops: int,
-        max_learners: int,
-        checks_additions: bool,
         page_cache_bytes: int,
-        slow_call_time: Duration,
         space: Space,
         keyspaces: Keyspaces,
         buckets: Buckets,
@@ -101,7 +95,6 @@ class Member:
         open_audit_log: Callable[[Member], AuditLog | None],
         call_last: Callable[[Callable[[], None]], object],
     ) -> None:
-        """`addresses`: each member's peer URL."""
         self.host: Final = host
         self.group: Final = group
         self.ready = ready  # True once this member has a state and is registered: then it serves clients.
@@ -110,14 +103,15 @@ class Member:
         self.is_departing = False  # True just before its removal: see `services.cluster.departure`.
         self.is_stopping = False  # True once `stop` was called.
         self.has_leader = True  # False if none was known for `leader_timeout`.
-        self.addresses: Final = addresses
-        self.request_timeout: Final = request_timeout
-        self.leader_timeout: Final = leader_timeout  # Streams that require a leader end after this time without one.
-        self.max_request_bytes: Final = max_request_bytes
-        self.max_message_bytes: Final = max_request_bytes + MESSAGE_OVERHEAD_BYTES
-        self.max_txn_ops: Final = max_txn_ops
-        self.max_learners = max_learners
-        self.checks_additions = checks_additions  # True if a member is added only while enough others are connected.
+        self.addresses: Final = host.initial_addresses  # Each member's peer URL.
+        self.request_timeout: Final = config.request_timeout()
+        # Streams that require a leader end after this time without one.
+        self.leader_timeout: Final = 3 * config.settings.election_timeout
+        self.max_request_bytes: Final = config.max_request_bytes
+        self.max_message_bytes: Final = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
+        self.max_txn_ops: Final = config.max_txn_ops
+        self.max_learners = config.max_learners
+        self.checks_additions = config.strict_reconfig_check  # A member is added only while enough are connected.
         self.page_cache_bytes = page_cache_bytes  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
         self.space: Final = space
         self.access: Final = AccessControl(host, group)
@@ -132,7 +126,7 @@ class Member:
         self.buckets = buckets
         self.awaited_copies: Final = AwaitedCopies(host, group, keyspaces, buckets)
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
-        self.slow_call_time = slow_call_time
+        self.slow_call_time = config.slow_call_time
         # Called with each unary call that took at least that time, its gRPC status and its duration.
         self.on_slow_call: Final[list[Callable[[Rpc, int, Duration], None]]] = []
         self.on_refusal: Final[list[CountRefusal]] = []

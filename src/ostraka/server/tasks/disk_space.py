@@ -26,8 +26,6 @@ from typing import Final
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, SetAlarm, Sweep
 from ostraka.errors import OstrakaError, Overloaded
-from ostraka.files import directory_size
-from ostraka.links import open_checked
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
@@ -39,6 +37,8 @@ from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
 from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.system.files import free_bytes, volume_bytes
+from ostraka.system.links import open_checked
+from ostraka.system.whole_files import directory_size
 
 MIN_FREE_BYTES: Final = 96 << 20
 """Free bytes below which a disk counts as full: a flush of the table must still fit."""

@@ -11,7 +11,6 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.model.ids import Instant, NodeId
-from ostraka.pages import base_style, without_tags
 from ostraka.simulation.trace import (
     Answered,
     Arrived,
@@ -27,6 +26,8 @@ from ostraka.simulation.trace import (
     to_line,
     to_text,
 )
+from ostraka.style_sheet import base_style
+from ostraka.text import without_tags
 
 MAX_DIAGRAM_LINES: Final = 300
 """Maximum number of lines in a sequence diagram.

@@ -29,7 +29,6 @@ from ostraka.embed.replica.envelopes import unpack
 from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.embed.replica.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.model.differences import differences
 from ostraka.model.ids import MILLISECOND, SECOND, NodeId, Rng, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
@@ -39,6 +38,7 @@ from ostraka.simulation.cluster.workload import Workload
 from ostraka.simulation.oracles import hash_orders
 from ostraka.simulation.oracles.determinism import Determinism
 from ostraka.simulation.simulation import Simulation
+from ostraka.values.differences import differences
 
 CHECKPOINT_BYTES: Final = 300  # So small that each run has many checkpoints.
 

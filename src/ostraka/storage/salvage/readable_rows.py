@@ -21,11 +21,10 @@ from typing import Any, Final, NamedTuple
 
 from ostraka.errors import StorageError
 from ostraka.model.machine import TableView
+from ostraka.storage.rocks.library import rocksdict
 from ostraka.storage.salvage.manifest import TableFile, Version, read_versions, write_manifest
-from ostraka.storage.table.backing import Pair, successor, without_prefix
+from ostraka.storage.table.backing import COMMON_FAMILY, Pair, successor, without_prefix
 from ostraka.storage.table.damage import require_no_fault_of_the_process
-from ostraka.storage.table.families import COMMON_FAMILY
-from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.system.files import link_for_reading
 
 _MAX_BORDER_BYTES: Final = 128  # The end of a hole is rounded up to a key of at most this length.

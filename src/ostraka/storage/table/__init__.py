@@ -1,1 +1,1 @@
-"""The tables of the state machines, and the stores that hold their rows."""
+"""The tables of the state machines, the interface of their stores, and a store in memory."""

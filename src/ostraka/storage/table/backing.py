@@ -10,6 +10,14 @@ Pair = tuple[bytes, bytes]
 Batch = dict[bytes, bytes | None]
 """Values to write by key; None deletes."""
 
+PREFIX_BYTES: Final = 13
+"""Length of the prefix of a group's keys: see `node.basics.state_location`."""
+
+# The sets of files in which a store may keep rows: see `storage.rocks.families`. SQLite has only the common one.
+COMMON_FAMILY: Final = "default"
+HISTORY_FAMILY: Final = "history"
+INDEX_LOG_FAMILY: Final = "index log"
+
 MARK_BYTES: Final = 16
 """Length in bytes of a store's mark. A reference is this mark and the key of another row, which reads return instead.
 The mark is random, so no client can write a value that looks like a reference."""

@@ -7,7 +7,7 @@ from typing import Final
 
 from ostraka.database.access.revocations import RECORD, Minimums, as_records, merged
 from ostraka.errors import ConfigurationError
-from ostraka.files import WholeFile
+from ostraka.system.whole_files import WholeFile
 from ostraka.text import read_text
 
 REVOKED_FILE: Final = "revoked-keys"

@@ -11,7 +11,7 @@ from ostraka.database import commands as c
 from ostraka.database.error_messages import COMPACTED
 from ostraka.model.ids import SECOND
 from ostraka.node.placement import placer
-from ostraka.storage.table.prefetch import CHECK_INTERVAL
+from ostraka.storage.rocks.prefetch import CHECK_INTERVAL
 from tests.server.services.kv.direct_calls import KV, merged
 from tests.stores import needs_rocksdb
 from tests.virtual.calls import Port

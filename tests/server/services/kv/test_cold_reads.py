@@ -14,8 +14,8 @@ from ostraka.api import etcd
 from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.database.commands import Put
 from ostraka.server.services.kv.ranges import SLICE_TIME
-from ostraka.storage.table import prefetch
-from ostraka.storage.table.rocks_store import RocksStore
+from ostraka.storage.rocks import prefetch
+from ostraka.storage.rocks.store import RocksStore
 from tests.server import scripted
 from tests.server.services.kv.direct_calls import KV, do, ended, merged, turn
 from tests.stores import needs_rocksdb

@@ -26,8 +26,15 @@ from ostraka.database.rows.indexed import INDEX_SETTINGS
 from ostraka.sharding.commands import KeyRange
 from ostraka.storage.index.key_index import INDEX_LOG, KeyIndex, decode_settings
 from ostraka.storage.salvage.readable_rows import ReadableRows
-from ostraka.storage.table.backing import MARK_BYTES, Pair, successor, without_prefix
-from ostraka.storage.table.families import COMMON_FAMILY, HISTORY_FAMILY, INDEX_LOG_FAMILY
+from ostraka.storage.table.backing import (
+    COMMON_FAMILY,
+    HISTORY_FAMILY,
+    INDEX_LOG_FAMILY,
+    MARK_BYTES,
+    Pair,
+    successor,
+    without_prefix,
+)
 from ostraka.storage.table.table import Table
 
 Item = TypeVar("Item")

@@ -29,8 +29,7 @@ from ostraka.node.basics.state_location import APPLIED, DESCRIPTORS, Descriptor,
 from ostraka.sharding.commands import KeyRange
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.stores import open_store, open_without_writing
-from ostraka.storage.table.backing import successor
-from ostraka.storage.table.families import COMMON_FAMILY, HISTORY_FAMILY
+from ostraka.storage.table.backing import COMMON_FAMILY, HISTORY_FAMILY, successor
 from ostraka.storage.table.table import Store, Table
 
 LOST_LEASE_TTL: Final = 3600

@@ -23,8 +23,7 @@ from ostraka.storage.log.segment import Record
 from ostraka.storage.salvage.manifest import TableFile, Version, has_unlisted_files, read_versions
 from ostraka.storage.salvage.readable_rows import DamagedFiles, ReadableRows
 from ostraka.storage.stores import only_version
-from ostraka.storage.table.backing import successor
-from ostraka.storage.table.families import COMMON_FAMILY, PREFIX_BYTES
+from ostraka.storage.table.backing import COMMON_FAMILY, PREFIX_BYTES, successor
 
 GROUPS: Final = group_prefix(DEFAULT_GROUP)[:1]
 """The first byte of all groups' rows."""

@@ -30,7 +30,6 @@ from ostraka.database.cluster import nodes
 from ostraka.database.commands import Keyspace, NodeState
 from ostraka.database.mirror.steps import STILL_FENCED, stored_fences
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
-from ostraka.files import WholeFile
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import KeyspaceSettings
 from ostraka.server.basics.config import ServerConfig, parse_cluster
@@ -40,6 +39,7 @@ from ostraka.server.process.ownership import owned_like
 from ostraka.sharding.commands import ALL_KEYS
 from ostraka.storage.disk import LOCK
 from ostraka.system.users import ROOT, is_root, make_private_directory
+from ostraka.system.whole_files import WholeFile
 from ostraka.text import printable
 from ostraka.transport.urls import WORKERS_LOCK
 

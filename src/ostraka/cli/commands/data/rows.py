@@ -24,10 +24,10 @@ from ostraka.client import AsyncClient, KeyValue
 from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import KeyField, encode_key
 from ostraka.client.operations import span
-from ostraka.client.typed_json.corrections import without_corrections
 from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, Refused
 from ostraka.model.key_layouts import COLLECTION, ROWS, SCHEMA
 from ostraka.text import printable_json
+from ostraka.values.typed_json.corrections import without_corrections
 
 PAGE = 100  # Maximum number of keys in one request, and of concurrent requests for rows.
 

@@ -7,7 +7,7 @@ from html import escape
 from typing import Final
 
 from ostraka.api.monitoring import Finding
-from ostraka.pages import base_style
+from ostraka.style_sheet import base_style
 
 HEADERS: Final = {
     "content-type": "text/html; charset=utf-8",

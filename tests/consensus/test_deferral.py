@@ -11,6 +11,7 @@ import pytest
 
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.consensus.raft import RAFT
+from ostraka.consensus.raft.roles import Leader, ProgressState
 from ostraka.model.effects import Effect, Send
 from ostraka.model.engine import Consensus
 from ostraka.model.events import Event, Receive, Saved
@@ -34,8 +35,9 @@ class Watched:
         alone = len(happened) == 1 and (replica.deadline is None or now < replica.deadline)
         waits = alone and self.can_wait(replica, happened[0])
         deadline = replica.deadline
-        progress = getattr(replica.role, "progress", {})
-        probed = {peer for peer in progress if getattr(progress[peer], "probing", False)}  # Raft asks them in any step.
+        # Raft's leader may send a probe in any step.
+        progress = replica.role.progress if isinstance(replica.role, Leader) else {}
+        probed = {peer for peer in progress if progress[peer].state is not ProgressState.REPLICATE}
         effects: list[Effect] = replica.step(happened, now)
         if waits:
             came_of_it = [each for each in effects if not (isinstance(each, Send) and probed.issuperset(each.to))]

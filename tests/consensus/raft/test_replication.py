@@ -8,6 +8,7 @@ from ostraka.consensus.quorum import majority
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Append, Appended, Forward, HardState, Logged
 from ostraka.consensus.raft.replication import committable, conflict_at, next_after_conflict
+from ostraka.consensus.raft.roles import ProgressState
 from ostraka.model.effects import Commit, Discarded, Save, Send
 from ostraka.model.events import LinkDown, Propose, Receive, Saved
 from ostraka.model.ids import MILLISECOND, ORIGIN, Position
@@ -227,7 +228,7 @@ def test_answers_of_other_terms_and_stale_rejections_change_nothing() -> None:
     term = lone.replica.term
     lone.propose(1)
     lone.receive(2, Appended(term - 1, True, 2, 0))
-    before = (progress.match, progress.next, progress.probing)
+    before = (progress.match, progress.next, progress.state)
     assert progress.match == 1, "entries acknowledged to an earlier leader may be gone"
     for answer in (
         Appended(term, False, progress.match, 0, Position(0, 1)),
@@ -236,7 +237,7 @@ def test_answers_of_other_terms_and_stale_rejections_change_nothing() -> None:
         Appended(term, True, 1, 99),
     ):
         lone.receive(2, answer)
-        assert (progress.match, progress.next, progress.probing) == before, answer
+        assert (progress.match, progress.next, progress.state) == before, answer
 
 
 def test_a_member_that_lost_acknowledged_entries_gets_them_again() -> None:
@@ -283,4 +284,4 @@ def test_a_broken_link_makes_the_leader_probe() -> None:
     lone.do(LinkDown(3))
     assert [send.to for send in lone.sends(Append)] == [(3,)], "it starts after the entries that n3 is known to have"
     lone.do(Receive(3, Appended(1, True, 2, 0)))
-    assert not lone.replica.role.progress[3].probing  # type: ignore[union-attr]
+    assert lone.replica.role.progress[3].state is ProgressState.REPLICATE  # type: ignore[union-attr]

@@ -218,7 +218,7 @@ def on_appended(replica: Replica, sender: NodeId, response: Appended) -> None:
 
 def is_stale(progress: Progress, rejected: Index) -> bool:
     """Return whether this refusal answers an outdated message, so that it must not lower nextIndex."""
-    if progress.probing:
+    if progress.state is not ProgressState.REPLICATE:
         return rejected != progress.next - 1
     return not progress.match < rejected < progress.next
 
@@ -378,7 +378,9 @@ def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
         progress.retained = entries[0].position
         send_empty(replica, role, progress.next, [event.peer])
         return
-    if event.first != progress.next or progress.probing or log_cache.position_before(replica, progress) is None:
+    if event.first != progress.next or progress.state is not ProgressState.REPLICATE:
+        return
+    if log_cache.position_before(replica, progress) is None:
         return
     while entries and progress.may_send(replica.settings):
         send_append(replica, role, entries, [event.peer])

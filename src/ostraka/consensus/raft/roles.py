@@ -92,11 +92,6 @@ class Progress:
         """The rank of the member as the next leader."""
         return self.match, self.last_contact
 
-    @property
-    def probing(self) -> bool:
-        """True in both states of probing."""
-        return self.state is not ProgressState.REPLICATE
-
     def may_send(self, settings: Settings) -> bool:
         """Return whether the window has capacity for another message."""
         if self.state is not ProgressState.REPLICATE:

@@ -4,20 +4,22 @@ import ast
 import re
 from copy import deepcopy
 from pathlib import Path
-from random import Random
 
 import pytest
 
 from ostraka.buckets.state.replica_layout import REPLICA_TABLE
 from ostraka.database import commands as c
 from ostraka.database import layout
+from ostraka.database.cluster.catalog import TakeWrittenKeys
+from ostraka.database.digest import digest_of
+from ostraka.database.error_messages import UNKNOWN_COMMAND
 from ostraka.database.execution.declarations import DECLARATIONS
 from ostraka.database.layout import DEFAULT_TABLE
 from ostraka.database.row_kinds import CATALOG, DIGEST, NEITHER
 from ostraka.sharding.groups import group_layout
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.rocks import families
-from tests.database.execution.examples import database_at, example
+from tests.database.execution.successes import SUCCESSES, PreparedDatabase
 
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "src/ostraka"
@@ -85,15 +87,57 @@ def test_the_ranges_select_exactly_the_rows_with_their_use(new, uses):
         assert all(is_selected(kind, ranges) == (use in kind.uses) for kind in table.kinds.values())
 
 
-def test_each_command_writes_only_declared_rows():
-    rng = Random(0)
-    for command in DECLARATIONS:
-        if command in (c.Calls, c.CallObjects):
-            continue  # They would stop this member, which has no objects.
-        database = database_at(c.COMMAND_VERSION)
-        database.do(example(command, rng))
-        for key in database.table.rows:
-            assert DEFAULT_TABLE.kind_of(key), f"{command.__name__} writes {key!r}: declare its rows in {FILE}"
+# Reads, and commands that only pass a notice to the observers of the log.
+WRITE_NO_ROW = {
+    *(c.Range, c.LeaseTimeToLive, c.ReserveKeys, c.CompareStates, c.ReportHash, c.ReportHashOfCopy),
+    *(c.CompareObjects, c.ReportObjects, c.AskObjects, c.AnswerObjects),
+}
+each_success = pytest.mark.parametrize("success", SUCCESSES, ids=lambda success: success.name)
+
+
+def execute(success, prepared):
+    """Execute a command, which must succeed. Returns the keys of the rows that it has changed or deleted."""
+    before = dict(prepared.table.rows)
+    reply = prepared.do(success.submitted)
+    if isinstance(success.command, c.AnnounceMethods):
+        assert reply == UNKNOWN_COMMAND  # It takes effect, but keeps the reply that it has in old logs.
+    else:
+        assert not isinstance(reply, c.Failure), f"{success.name} is refused: {reply}"
+    return {key for key, _ in before.items() ^ prepared.table.rows.items()}
+
+
+def test_each_command_has_a_successful_example():
+    missing = DECLARATIONS.keys() - {type(success.command) for success in SUCCESSES}
+    assert not missing, f"add {missing} to SUCCESSES in tests/database/execution/successes.py"
+
+
+@each_success
+def test_each_command_writes_only_declared_rows(success):
+    changed = execute(success, PreparedDatabase(success))
+    for key in changed:
+        assert DEFAULT_TABLE.kind_of(key), f"{success.name} writes {key!r}: declare its rows in {FILE}"
+    # The machine extends the lineage after a notice, even if the handler has written nothing.
+    own_rows = {key for key in changed if not key.startswith(layout.LINEAGE)}
+    if type(success.command) in WRITE_NO_ROW:
+        assert not changed, f"{success.name} writes rows: remove it from WRITE_NO_ROW"
+    else:
+        assert own_rows, f"{success.name} writes no row: give it an example that does, or add it to WRITE_NO_ROW"
+
+
+@each_success
+def test_the_digest_and_the_catalog_follow_each_command(success):
+    prepared = PreparedDatabase(success)
+    database, table = prepared.database, prepared.table
+    # Both begin to track rows at their first use.
+    database.digest(table)
+    database.read(TakeWrittenKeys(), table)
+
+    changed = execute(success, prepared)
+
+    advice = f"{success.name} bypasses the TrackedTable: write its rows through `context.tracked`"
+    assert database.digest(table) == digest_of(table), advice
+    in_catalog = {key for key in changed if any(start <= key < end for start, end in layout.CATALOG_RANGES)}
+    assert in_catalog <= database.read(TakeWrittenKeys(), table), advice
 
 
 # In the state machines, any bytes that begin with a letter may be a key. Their readers also have many other bytes.

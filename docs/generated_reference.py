@@ -10,7 +10,8 @@ import os
 import re
 import textwrap
 from argparse import HelpFormatter
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, redirect_stdout, suppress
 from http.client import HTTPConnection
 from io import BytesIO, TextIOWrapper
@@ -30,8 +31,12 @@ END = "<!-- end of the list -->"
 METRIC = re.compile(r"^# HELP (\w+) (.*)\n# TYPE \1 (\w+)$", re.MULTILINE)
 OPTION = re.compile(r"^  -.*\n(?: {3,}.*\n)*", re.MULTILINE)  # In a help, with its description.
 EMPTY_GROUP = re.compile(r"^[\w ,]+:\n(?:\n(?! )|\Z)", re.MULTILINE)
+ARGUMENTS = re.compile(r"^positional arguments:\n(?: .*\n)+", re.MULTILINE)
+BARE_ARGUMENT = re.compile(r"^  \S+\n(?!   )", re.MULTILINE)  # It has no description.
+HELP_HINT = re.compile(r"^`ostraka \S+ <command> --help` shows the options of a command\.$", re.MULTILINE)
 REPEATED_VALUE = re.compile(r"(-[\w-]+) (\S+)(?=, -[\w-]+ \2)")  # Before Python 3.13: "-o FORMAT, --output FORMAT".
 PLAIN_COMMAND = "members"  # It has only the options that the commands for a running cluster share.
+MIN_COMMON_USES = 3  # Commands. An option that so many describe alike is described only once.
 COLUMNS = 92
 
 
@@ -43,15 +48,35 @@ def current_text(page: str) -> str:
 
 
 def _commands() -> Iterator[str]:
-    shared = OPTION.findall(_help(PLAIN_COMMAND))
+    helps = {path: _help(*path) for path in _paths(TOP_LEVEL) if path != ("serve",)}
+    shared = _options(_help(PLAIN_COMMAND))
+    common = _common_options(helps.values(), shared)
     yield _verbatim(TOP_LEVEL.usage("ostraka"))
     yield "## Shared options"
-    yield "A command takes these if its usage has `[shared options]`."
-    yield _verbatim(textwrap.dedent("".join(shared)))
-    for path in _paths(TOP_LEVEL):
-        if path != ("serve",):
-            yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
-            yield _verbatim(_without(shared, _help(*path)))
+    yield "A command takes all of these if its usage has `[shared options]`."
+    yield _verbatim(textwrap.dedent("".join(shared.values())))
+    yield "## Options of several commands"
+    yield "If a command's usage has an option without a description, this list or the one above describes it."
+    yield _verbatim(textwrap.dedent("".join(common.values())))
+    for path, text in helps.items():
+        yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
+        yield _verbatim(_without(shared | common, _with_short_usage(text, shared)))
+
+
+def _options(text: str) -> dict[str, str]:
+    """The lines of each option in a help, by the option's first name."""
+    return {option.split()[0].rstrip(","): option for option in OPTION.findall(text)}
+
+
+def _common_options(helps: Iterable[str], shared: Mapping[str, str]) -> dict[str, str]:
+    """The options that several commands describe in the same words. Each name gets its most frequent description."""
+    options = [pair for text in helps for pair in _options(text).items()]
+    counts = Counter(_one_line(option) for _, option in options)
+    common: dict[str, str] = {}
+    for name, option in sorted(options, key=lambda pair: (pair[0], -counts[_one_line(pair[1])])):
+        if name not in shared and counts[_one_line(option)] >= MIN_COMMON_USES:
+            common.setdefault(name, option)
+    return common
 
 
 def _help(*path: str) -> str:
@@ -69,17 +94,28 @@ def _help(*path: str) -> str:
         return REPEATED_VALUE.sub(r"\1", _output(*path, "--help"))
 
 
-def _without(shared: Sequence[str], text: str) -> str:
-    """A command's help without the shared options. If it lacks one of them, it keeps the others."""
-    if not all(option in text for option in shared):
+def _with_short_usage(text: str, shared: Mapping[str, str]) -> str:
+    """A help whose usage has `[shared options]` in place of their names, if the command takes all of them."""
+    if not shared.keys() <= _options(text).keys():
         return text
     usage, _, rest = text.partition("\n\n")
-    usage = " ".join(usage.split()).replace("[-h]", "[shared options]")
-    for option in shared:
-        name = option.split()[0].rstrip(",")
+    usage = _one_line(usage).replace("[-h]", "[shared options]")
+    for name in shared:
         usage = re.sub(rf" \[{name}(?: \S+)?\]", "", usage)
-        rest = rest.replace(option, "")
-    return f"{_wrapped(usage)}\n\n{EMPTY_GROUP.sub('', rest)}"
+    return f"{_wrapped(usage)}\n\n{rest}"
+
+
+def _without(described: Mapping[str, str], text: str) -> str:
+    """A help without the descriptions that the page has elsewhere, and without lines that only repeat its usage."""
+    for name, option in _options(text).items():
+        if _one_line(option) == _one_line(described.get(name, "")):
+            text = text.replace(option, "")
+    text = ARGUMENTS.sub(lambda group: BARE_ARGUMENT.sub("", group[0]), text)
+    return EMPTY_GROUP.sub("", HELP_HINT.sub("", text))
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.split())
 
 
 def _wrapped(usage: str) -> str:
@@ -165,7 +201,7 @@ def _verbatim(text: str) -> str:
 
 def _escaped(text: str) -> str:
     """Plain text as one line of Markdown. Only backticks keep their meaning."""
-    return re.sub(r"(`.*?`)|[*_<\[\]|\\]", lambda found: found[1] or f"\\{found[0]}", " ".join(text.split()))
+    return re.sub(r"(`.*?`)|[*_<\[\]|\\]", lambda found: found[1] or f"\\{found[0]}", _one_line(text))
 
 
 LISTS = {"commands": _commands, "settings": _settings, "metrics": _metrics}

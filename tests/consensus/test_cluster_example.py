@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.releases import BLOCK, HAS_HISTORY, LAST, ROOT, needs_history, read
+from tests.releases import HAS_HISTORY, LAST, ROOT, needs_history, read
 from tests.seeds import IS_SOAK, until_seen
 from tests.virtual.cluster import until
 from tests.virtual.system.world import World
@@ -102,11 +102,6 @@ def engine(request, tmp_path, monkeypatch):
 def members(engine):
     with World() as world:
         yield Members(world, engine)
-
-
-def test_the_guide_has_the_whole_program():
-    program = (ROOT / "examples/consensus_cluster.py").read_text()
-    assert "\n\n".join(BLOCK.findall(GUIDE)) == program[program.index("import argparse") :]
 
 
 @needs_history

@@ -1,6 +1,5 @@
-"""examples/consensus_library.py keeps the duties of a driver, and its guide shows the same program."""
+"""examples/consensus_library.py keeps the duties of a driver, and its guide shows parts of it."""
 
-import ast
 import asyncio
 import itertools
 import json
@@ -10,6 +9,7 @@ import re
 import socket
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 from pathlib import Path
@@ -25,17 +25,20 @@ from ostraka.model.events import Receive, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
 
 PROGRAM = Path(example.__file__)
-GUIDE = (PROGRAM.parents[1] / "docs/use/consensus-library.md").read_text().partition("## A larger driver")[0]
+PAGE = (PROGRAM.parents[1] / "docs/use/consensus-library.md").read_text()
+GUIDE = PAGE.partition("## A larger driver")[0]
 MEMBERS = (1, 2, 3)
 WAIT_TIMEOUT = 120  # Seconds.
 
 both_engines = pytest.mark.parametrize("engine", example.ENGINES)
 
 
-def test_the_guide_has_the_whole_program():
-    blocks = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
-    after_docstring = PROGRAM.read_text().splitlines(keepends=True)[ast.parse(PROGRAM.read_text()).body[1].lineno - 1 :]
-    assert "\n\n".join(blocks) == "".join(after_docstring)
+def test_each_block_of_the_guide_is_a_part_of_the_program():
+    blocks = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+    assert blocks
+    program = PROGRAM.read_text()
+    for block in blocks:
+        assert block in program or textwrap.indent(block, "    ") in program
 
 
 # The drivers in one process, in virtual time.

@@ -265,11 +265,11 @@ def brief_tables(results: Results, rows: Sequence[Row]) -> str:
         label = f"{row.do}, {row.callers}"
         rates.append([label, *rate_cells(results, row)])
         latencies.append([label, latency(ETCD, row), latency(OSTRAKA, row)])
-        costs.append([label, *(results.median(system, row.name, cpu, 0) for system in (ETCD, OSTRAKA, SOURCE))])
+        costs.append([label, *(results.median(system, row.name, cpu, 0) for system in (ETCD, OSTRAKA))])
     tables = [
         table(["request, clients", "etcd/s", "Ostraka/s", "Ostraka ÷ etcd", "in single rounds"], rates),
         table(["latency, p50 / p99 ms", "etcd", "Ostraka"], latencies),
-        table(["CPU time, µs", "etcd", "Ostraka", "Ostraka, uncompiled"], costs),
+        table(["CPU time, µs", "etcd", "Ostraka"], costs),
     ]
     return "\n\n".join(tables)
 

@@ -14,7 +14,7 @@ from statistics import median
 from benchmarks.harness.cluster import DATA
 from benchmarks.harness.driver import Driver, LoadFailed, build
 from benchmarks.harness.jobs import Job
-from benchmarks.harness.options import new_parser, positive_int
+from benchmarks.harness.options import new_parser, positive_int, progress
 from benchmarks.harness.secured import SecuredCluster
 from benchmarks.harness.slices import in_batch_mode, measure, ratio_cell
 from benchmarks.harness.systems import find_ostraka
@@ -37,12 +37,12 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=DATA) as directory:
         log = Path(directory, "audit.log")
         with SecuredCluster(system, 1) as plain, SecuredCluster(system, 1, flags=[f"--audit-log={log}"]) as logging:
-            print("| request, callers | loop without the log, µs | with it, µs | ratio (lowest..highest) |")
-            print("|---|---:|---:|---:|")
+            print("| request, callers | loop with the log ÷ without it (lowest..highest) |")
+            print("|---|---:|")
             for job in JOBS:
                 times = measure([plain, logging], driver, job, slices, read_loop)
                 without, with_log = ([loop for [loop] in slices] for slices in times)
-                cells = f"{median(without):,.1f} | {median(with_log):,.1f} | {ratio_cell(with_log, without, 2)}"
-                print(f"| {job.name}, {job.callers} | {cells} |", flush=True)
+                progress(f"{median(without):,.1f} µs without the log, and {median(with_log):,.1f} µs with it")
+                print(f"| {job.name}, {job.callers} | {ratio_cell(with_log, without, 2)} |", flush=True)
         if log.read_bytes().count(b'"KV/Put"') < (1 + slices) * sum(job.count for job in JOBS):
             raise LoadFailed("the audit log lacks lines")

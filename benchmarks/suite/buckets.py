@@ -2,7 +2,8 @@
 
 The buckets have last-writer-wins registers on all three members, once with R = W = durable W = 2, and once with 1.
 Their writes are synced, like those of the default keyspace. The speed of a machine changes over minutes. So each round
-measures all of them one after another on the same cluster. The table has the medians, and the range of the rounds.
+measures all of them one after another on the same cluster. The table divides a bucket's figures by those of the default
+keyspace. It has the medians of the rounds' ratios, and their range for the throughput.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from itertools import product
 from benchmarks.harness.cluster import Cluster
 from benchmarks.harness.driver import VALUE_BYTES, Driver, build
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
-from benchmarks.harness.report import UNKNOWN, Results, Row, milliseconds, rate, table
+from benchmarks.harness.report import UNKNOWN, Results, Row, cpu, milliseconds, table
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.suite.etcd import describe
 from ostraka.api import etcd
@@ -23,16 +24,7 @@ from ostraka.client import Client
 ROWS = (Row("put-64", "put", 64), Row("get-64", "get", 64))
 CONNECTIONS = 6  # Two to each member.
 KEYSPACE = "default keyspace"
-HEADS = (
-    "request, clients",
-    "keyspace",
-    "per second",
-    "p50 ms",
-    "p99 ms",
-    "CPU µs/op, three members",
-    "client",
-    "throughput ratio",
-)
+HEADS = ("request, clients", "keyspace", "throughput ratio", "p50 ratio", "p99 ratio", "CPU ratio")
 
 
 def main() -> None:
@@ -53,7 +45,7 @@ def main() -> None:
             samples.append(keyspaces[name].measure(name, row, round_, cluster.nodes))
             progress(f"round {round_}:{describe(samples[-1])}")
     results = Results(samples)
-    print(table(HEADS, [figures(results, row.name, name) for row in ROWS for name in keyspaces]))
+    print(table(HEADS, [figures(results, row.name, name) for row in ROWS for name in keyspaces if name != KEYSPACE]))
 
 
 def create(endpoints: Sequence[str], name: str, quorum: int) -> None:
@@ -66,15 +58,10 @@ def create(endpoints: Sequence[str], name: str, quorum: int) -> None:
 
 
 def figures(results: Results, row: str, keyspace: str) -> list[str]:
-    """The line of a keyspace in the table."""
-    ratio = results.ratio(row, keyspace, KEYSPACE)
-    return [
-        row.replace("-", ", "),
-        keyspace,
-        results.cell(keyspace, row, rate, 0),
-        results.median(keyspace, row, milliseconds("p50_us"), 1),
-        results.median(keyspace, row, milliseconds("p99_us"), 1),
-        results.median(keyspace, row, lambda sample: sample.cpu, 0),
-        results.median(keyspace, row, lambda sample: sample.client_cpu, 0),
-        UNKNOWN if ratio is None else ratio.show(2),
-    ]
+    """The line of a bucket in the table."""
+    throughput = results.ratio(row, keyspace, KEYSPACE)
+    cells = [row.replace("-", ", "), keyspace, UNKNOWN if throughput is None else throughput.show(2)]
+    for figure in milliseconds("p50_us"), milliseconds("p99_us"), cpu:
+        ratio = results.ratio(row, keyspace, KEYSPACE, figure)
+        cells.append(UNKNOWN if ratio is None else f"{ratio.middle:.1f}")
+    return cells

@@ -98,13 +98,11 @@ def compare_with_etcd(others: Sequence[Build], driver: Driver, jobs: Sequence[Jo
 def compare_with_source(source: System, driver: Driver, jobs: Sequence[Job], slices: int) -> None:
     with ExitStack() as stack:
         clusters = [start(stack, system, driver, jobs) for system in (find_ostraka(), source)]
-        print("\n| request, callers | compiled loop, µs | uncompiled | uncompiled ÷ compiled (lowest..highest) |")
-        print("|---|---:|---:|---:|")
+        print("\n| request, callers | uncompiled loop ÷ compiled loop (lowest..highest) |")
+        print("|---|---:|")
         for job in jobs:
             compiled, uncompiled = busiest_us(clusters, driver, job, slices)
-            ratio = ratio_cell(uncompiled, compiled)
-            times = f"{median(compiled):,.1f} | {median(uncompiled):,.1f}"
-            print(f"| {job.name}, {job.callers} | {times} | {ratio} |", flush=True)
+            print(f"| {job.name}, {job.callers} | {ratio_cell(uncompiled, compiled)} |", flush=True)
 
 
 def main() -> None:

@@ -218,7 +218,7 @@ class Puts(NamedTuple):
 
 
 def load_table(names: Sequence[str], size: int, callers: int, rounds: int, seconds: float, signed: bool) -> str:
-    """The medians over the rounds, and their ratios to those of the first engine."""
+    """The medians over the rounds, divided by those of the first engine."""
     driver = Driver(build(), seconds=seconds, warmup=1.0)
     results: dict[str, list[Puts]] = {}
     for round_ in range(1, rounds + 1):
@@ -234,11 +234,11 @@ def load_table(names: Sequence[str], size: int, callers: int, rounds: int, secon
                     results.setdefault(f"{title}, verifying clients: {clients}", []).append(puts)
     medians = {title: Puts(*map(statistics.median, zip(*runs, strict=True))) for title, runs in results.items()}
     base = next(iter(medians.values()))
-    lines = [
-        [title, f"{rate:,.0f}", f"{rate / base.rate:.2f}", f"{cpu:,.0f}", f"{cpu / base.cpu:.1f}"]
-        for title, (rate, cpu) in medians.items()
-    ]
-    return table([f"engine, with {callers} callers", "puts/s", "ratio", "CPU µs", "CPU ratio"], lines)
+    lines = []
+    for title, (rate, cpu) in medians.items():
+        progress(f"{title}: {rate:,.0f} puts/s, {cpu:,.0f} µs of CPU a put")
+        lines.append([title, f"{rate / base.rate:.2f}", f"{cpu / base.cpu:.1f}"])
+    return table([f"engine, with {callers} callers", "throughput ratio", "CPU ratio"], lines)
 
 
 async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> Puts:

@@ -113,7 +113,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--connections", type=positive_int, default=0, help="of all callers (one for 16 of them)")
     parser.add_argument("--only", choices=(ETCD, OSTRAKA, SOURCE), help="measure one system alone")
     parser.add_argument("--tls", action="store_true", help="use TLS, for clients and between the nodes")
-    parser.add_argument("--brief", action="store_true", help="print only the manual's tables")
+    parser.add_argument("--brief", action="store_true", help="only the manual's tables, without the uncompiled build")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write every sample")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the report")
     return parser.parse_args()
@@ -162,7 +162,7 @@ def measure_all(
 
 
 def takes_part(system: System, row: Row, options: argparse.Namespace) -> bool:
-    return system.name != SOURCE or row in options.uncompiled_rows
+    return system.name != SOURCE or (row in options.uncompiled_rows and not options.brief)
 
 
 def measure_row(row: Row, round_: int, slices: int, running: Sequence[tuple[Cluster, Driver]]) -> list[Sample]:

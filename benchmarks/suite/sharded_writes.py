@@ -2,7 +2,8 @@
 
 Clusters of three members take turns in short slices, so other work on the machine affects all of them. `sharded` has
 default settings. In `spread`, the groups own equal parts of 10,000 keys. The CPU time is that of all members for one
-request, with postponed work. The load is etcd's Go client. `--program` adds a spread keyspace of another build.
+request, with postponed work. The load is etcd's Go client. Except for its STM and the loads with 1,000 connections, it
+has its default settings, and so calls all members in turn. `--program` adds a spread keyspace of another build.
 """
 
 from __future__ import annotations
@@ -30,17 +31,17 @@ class Load(NamedTuple):
 
 
 LOADS = {
-    "put-1": Load("put, one caller", "put", 1, ()),
-    "put-256": Load("put, 256 callers", "put", 256, ()),
+    "put-1": Load("put, one caller", "put", 1),
+    "put-256": Load("put, 256 callers", "put", 256),
     "one-key": Load("put of one key", "put", keys=1),
     "txn": Load("compare a revision, then put", "txn"),
     "previous": Load("put and delete with `prev_kv`", "previous"),
     "stm": Load("transfer with etcd's STM", "stm", options=()),
-    "lock": Load("lock and unlock without rivals", "lock"),
+    "lock": Load("lock and unlock without contention", "lock"),
     "arrivals": Load("1,000 connections put 500 keys a second", "put", 1000, ("-pause=2s",), connections=1000),
     "renew": Load("1,000 programs renew leases of 10 s", "renew", 1000, ("-pause=1ms",), connections=1000),
 }
-NEED_KEYS = {"txn", "stm"}
+NEED_KEYS = {"put-1", "put-256", "txn", "stm"}  # Puts overwrite keys, as in the benchmark `etcd`.
 SYSTEMS = ("etcd", "default", "sharded", "spread")
 
 

@@ -17,7 +17,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The last regular backup has failed.
+          summary: The last scheduled backup has failed.
           description: *doctor
 
       - alert: OstrakaBackupOverdue
@@ -25,7 +25,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: There is no recent regular backup.
+          summary: There is no recent scheduled backup.
           description: *doctor
 
       - alert: OstrakaRestoreIncomplete

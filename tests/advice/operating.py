@@ -81,7 +81,7 @@ class Operator:
         return self.start(name)
 
     def await_backup(self):
-        """Wait for a regular backup with the present data, and return the path of its manifest."""
+        """Wait for a scheduled backup with the present data, and return the path of its manifest."""
         now = time.time()
         while not (found := [each for each in Catalog("backups").backups if each.began.timestamp() > now]):
             assert time.time() < now + 120

@@ -1,4 +1,4 @@
-"""Regular backups without a cluster."""
+"""Scheduled backups without a cluster."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def usage(total, free):
 
 
 class Saver:
-    """Saves regular backups of a cluster with one keyspace, whose files have only zeros."""
+    """Saves scheduled backups of a cluster with one keyspace, whose files have only zeros."""
 
     def __init__(self, directory):
         self.directory, self.place = directory, directory / "backups"

@@ -1,4 +1,4 @@
-"""Regular backups in whole clusters: idle ones, failing deletions, and saves that outlast the history."""
+"""Scheduled backups in whole clusters: idle ones, failing deletions, and saves that outlast the history."""
 
 import shutil
 import time

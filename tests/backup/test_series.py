@@ -1,4 +1,4 @@
-"""The files of regular backups: their names, the deletion of old ones, and the choice of the newest."""
+"""The files of scheduled backups: their names, the deletion of old ones, and the choice of the newest."""
 
 from __future__ import annotations
 

@@ -251,7 +251,7 @@ async def test_a_new_cluster_of_init_takes_the_users_of_the_backup(old, tmp_path
     assert main(["init", f"{at.host}:{at.client}", f"--dir={tmp_path}/new"]) == 0
     config = tmp_path / "new/admin/client.yaml"
     flags = [f"--config-file={tmp_path}/new/n1/ostraka.yaml", f"--listen-peer-urls=https://{at.host}:{at.peer}"]
-    flags.append("--backup-dir=")  # The process of a regular backup could end after the loop, which must reap it.
+    flags.append("--backup-dir=")  # The process of a scheduled backup could end after the loop, which must reap it.
     server = Server(asyncio.get_running_loop(), configure(flags, {})[0])
     running = asyncio.create_task(server.run())
     try:

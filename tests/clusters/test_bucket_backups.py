@@ -1,4 +1,4 @@
-"""Backups of buckets: regular ones, during a partition, after the loss of a disk, and by recovery."""
+"""Backups of buckets: scheduled ones, during a partition, after the loss of a disk, and by recovery."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(CONSENSUS == "pbft", reason="
 
 
 class Saving(Proxied):
-    """A cluster whose first member saves regular backups to the directory `saved`."""
+    """A cluster whose first member saves scheduled backups to the directory `saved`."""
 
     def node_flags(self, node: MemberProcess) -> list[str]:
         saves = ["--backup-dir", str(self.directory / "saved"), "--backup-interval", "2s", "--backup-keep", "2"]

@@ -1,4 +1,4 @@
-"""A release's secured clusters continue with this version: the folders of `init`, regular backups, and PBFT's users.
+"""A release's secured clusters continue with this version: the folders of `init`, scheduled backups, and PBFT's users.
 
 The release makes them anew for each test, since stored certificates would expire.
 """

@@ -1,4 +1,4 @@
-"""A week of regular backups in MinIO: the requests of a save and of a restore, and a mistake from three days ago."""
+"""A week of scheduled backups in MinIO: the requests of a save and of a restore, and a mistake from three days ago."""
 
 import time
 from collections import Counter

@@ -1,4 +1,4 @@
-"""A sharded keyspace with default settings runs at saturation on a small quota, with a standby and regular backups.
+"""A sharded keyspace with default settings runs at saturation on a small quota, with a standby and scheduled backups.
 
 It grows from three to six nodes, and shrinks again. Every move must end, no put may be refused for space, and no
 acknowledged write may be lost. Disk use, memory, ranges and the standby's lag must stay level.

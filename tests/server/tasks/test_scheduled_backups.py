@@ -1,4 +1,4 @@
-"""The schedule of regular backups, and their process."""
+"""The schedule of scheduled backups, and their process."""
 
 from __future__ import annotations
 

@@ -189,7 +189,7 @@ class Retention:
             self._location.delete(marker)
 
     def _evictable(self, is_restorable: Callable[[Manifest], bool]) -> dict[str, list[Part]]:
-        """The backups that may go for space, in that order. The newest whole one never does, nor a protected one."""
+        """The backups that may go for space, in that order. The newest complete one and protected ones never do."""
         assert isinstance(self._location, Directory), "only a directory lacks space"
         directory = self._location.path
         own = self._deletable()

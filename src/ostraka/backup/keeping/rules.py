@@ -102,7 +102,7 @@ def eviction_order(points: Sequence[Point], rule: Rule) -> list[Point]:
 
     With any rule, only yesterday's first point goes even later.
 
-    Incomplete points go before all others, or the retries of a save that does not fit would replace the whole ones.
+    Incomplete points go before all others, or the retries of a save that does not fit would replace complete ones.
     """
     complete = [point for point in points if point.is_complete]
     ranks = _ranks_by_age(complete, points[-1].time, rule.period) if rule.period and complete else {}

@@ -106,7 +106,7 @@ def retire(arguments: Sequence[str]) -> int:
 
 def verify(arguments: Sequence[str]) -> int:
     """Run `ostraka backup verify LOCATION`. Returns the exit code."""
-    parser = _offline_parser("verify", "Read a whole backup as a restore does, without a cluster.", _SAVED)
+    parser = _offline_parser("verify", "Read all of a backup as a restore does, without a cluster.", _SAVED)
     _add_choice_options(parser)
     parser.add_argument(
         "--extract",

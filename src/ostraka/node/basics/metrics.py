@@ -87,7 +87,7 @@ class NodeMetrics:
     flushes: int = 0
     backups_saved: int = 0
     backups_failed: int = 0
-    last_backup: float = 0.0  # The time of the last regular backup, in seconds since 1970; 0: none is known.
+    last_backup: float = 0.0  # The time of the last scheduled backup, in seconds since 1970; 0: none is known.
     certificate_ends: dict[str, float] = field(default_factory=dict)  # Seconds since 1970, by the flag of the file.
     syncs: dict[str, Histogram] = field(default_factory=dict)  # Durations of syncs, by sync point.
 

@@ -117,11 +117,11 @@ def search(config: ServerConfig, read: Callable[[Location], Survey] = survey) ->
 
 
 def _tips(location: str, branches: list[Branch]) -> tuple[Tip, ...]:
-    """The backup to offer for each branch: its newest whole one, or its newest one if none is whole."""
+    """The backup to offer for each branch: its newest complete one, or its newest one if none is complete."""
     tips = []
     for branch in branches:
-        whole = [name for name, manifest in branch.manifests.items() if not manifest.missing]
-        name = whole[-1] if whole else branch.newest
+        complete = [name for name, manifest in branch.manifests.items() if not manifest.missing]
+        name = complete[-1] if complete else branch.newest
         tips.append(_tip(location, name, branch.manifests[name]))
     return tuple(tips)
 

@@ -301,7 +301,7 @@ class SimulatedPlatform(Platform):
 
 
 class SimulatedBackups:
-    """Regular backups without contents: each takes some time, and may fail. Implements `BackupSaver`."""
+    """Scheduled backups without contents: each takes some time, and may fail. Implements `BackupSaver`."""
 
     def __init__(self, computer: Computer, rng: Random) -> None:
         self._computer: Final = computer

@@ -45,7 +45,7 @@ class Tip(msgspec.Struct, frozen=True):
         return shlex.quote(self.path) + (" --incomplete" if self.missing else "")
 
     def outranks(self, other: Tip) -> bool:
-        """True if both are of one branch, and a restore prefers this one: a whole one, and then the newer one."""
+        """True if both are of one branch, and a restore prefers this one: a complete one, and then the newer one."""
         if bool(self.missing) == bool(other.missing):
             return self.descends_from(other)
         return not self.missing and (self.descends_from(other) or other.descends_from(self))
@@ -76,7 +76,7 @@ class Search(msgspec.Struct, frozen=True):
     failure: str = ""  # The reason why the location can't be read.
     cluster: str = ""  # The id of the cluster that has saved the newest own backup, and its voters.
     voters: tuple[str, ...] = ()
-    # The last backup of each own branch, if it lacks a part. `own` prefers whole ones.
+    # The last backup of each own branch, if it lacks a part. `own` prefers complete ones.
     incomplete: tuple[Tip, ...] = ()
 
 

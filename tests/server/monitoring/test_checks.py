@@ -51,6 +51,7 @@ class Checked:
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = self.live_size = lambda: self.size
+        self.space = self
         self.checks = Checks(self, BackupSettings(backups), ProcessStats(**process_stats))
 
     def found(self, after=0, **facts):

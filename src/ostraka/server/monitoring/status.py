@@ -156,7 +156,9 @@ def waiting_finding(member: Member) -> Finding | None:
     if member.ready:
         return None
     host = member.host
-    absent = [url for node, url in sorted(member.addresses.items()) if node != member.id and node not in host.connected]
+    absent = [
+        url for node, url in sorted(host.initial_addresses.items()) if node != member.id and node not in host.connected
+    ]
     advice = f"start the members at {', '.join(absent)}, and check their peer URLs" if absent else "wait"
     return Finding("waiting", member.unready, f"{printable(advice)}; if this lasts, read its log")
 

@@ -77,6 +77,9 @@ class Member:
     """One member of the cluster, or a data node."""
 
     served: ServedKeyspaces  # All keyspaces. `router_of` sets it, since they need the complete member.
+    is_departing = False  # True just before its removal: see `services.cluster.departure`.
+    is_stopping = False  # True once `stop` was called.
+    has_leader = True  # False if none was known for `leader_timeout`.
 
     def __init__(
         self,
@@ -100,10 +103,6 @@ class Member:
         self.ready = ready  # True once this member has a state and is registered: then it serves clients.
         self._why_unready: Final = why_unready
         self.is_bootstrapping = is_bootstrapping  # True until `backup.auto_restore` has ended.
-        self.is_departing = False  # True just before its removal: see `services.cluster.departure`.
-        self.is_stopping = False  # True once `stop` was called.
-        self.has_leader = True  # False if none was known for `leader_timeout`.
-        self.addresses: Final = host.initial_addresses  # Each member's peer URL.
         self.request_timeout: Final = config.request_timeout()
         # Streams that require a leader end after this time without one.
         self.leader_timeout: Final = 3 * config.settings.election_timeout

@@ -151,8 +151,8 @@ def known_members(member: Member) -> list[MemberInfo] | None:
         address, registration = view.addresses.get(node), view.registrations.get(node)
         registered = MemberInfo(node, "", (), ()) if registration is None else registration.member
         urls = address.peer_urls if address is not None and address.peer_urls else registered.peer_urls
-        if not urls and node in member.addresses:
-            urls = (member.addresses[node],)
+        if not urls and node in member.host.initial_addresses:
+            urls = (member.host.initial_addresses[node],)
         infos.append(
             MemberInfo(node, registered.name, urls, registered.client_urls, node in view.configuration.learners)
         )

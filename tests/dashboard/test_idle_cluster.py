@@ -11,12 +11,11 @@ from urllib.parse import quote
 import pytest
 
 from ostraka.client import Client, Put
-from ostraka.errors import OutcomeUnknown
 from ostraka.harness.proxies import Proxied
 from ostraka.recipes import DoubleBarrier, Lock, Queue, ReadWriteLock, Semaphore
 from tests.dashboard.browser import Browser
 from tests.process.conftest import STEADY
-from tests.process.recorder import until
+from tests.process.recorder import put_until_acknowledged, until
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = [pytest.mark.slow, pytest.mark.real("a browser")]
@@ -299,7 +298,7 @@ def test_a_member_that_was_cut_off_shows_the_new_value(page: Browser, client: Cl
     cluster.partition(cluster.nodes[:1])
     try:
         page.wait_for("first", " s old. The member has no leader.")
-        revision = put_after_election(client, "cut", "second")
+        revision = put_until_acknowledged(cluster.endpoints[1:], b"cut", b"second")
         until(lambda: page.evaluate(f"newest() === {revision} && idleAt < Infinity"), "the page knows of the change")
         page.wait_for("first", " s old. The member has no leader.")
     finally:
@@ -308,18 +307,11 @@ def test_a_member_that_was_cut_off_shows_the_new_value(page: Browser, client: Cl
 
 
 def test_a_restarted_member_shows_the_new_value(page: Browser, client: Client, cluster: Proxied) -> None:
-    put_after_election(client, "restart", "first")
+    client.put("restart", "first")
     go(page, "key", "restart", "first")
     cluster.nodes[0].kill()
     page.wait_for("first", "No connection", " s old.")
-    put_after_election(client, "restart", "second")
+    put_until_acknowledged(cluster.endpoints[1:], b"restart", b"second")
     page.evaluate("idleAt = performance.now() + 1e9")  # A new connection ends each pause.
     cluster.launch(cluster.nodes[0])
     page.wait_for("second", "Compare revision", without=" s old.")
-
-
-def put_after_election(client: Client, key: str, value: str) -> int:
-    """Returns the revision. A put that was sent to the former leader may have no answer."""
-    with suppress(OutcomeUnknown):
-        return client.put(key, value).revision
-    return client.put(key, value).revision

@@ -76,6 +76,23 @@ def put(endpoints: Sequence[str], key: bytes, value: bytes, timeout: float = CAL
     return _call(endpoints, timeout, lambda client: client.put(key, value).revision)
 
 
+def put_until_acknowledged(endpoints: Sequence[str], key: bytes, value: bytes) -> int:
+    """Repeat a put until it is acknowledged, and return its revision. Use it after a fault that may hit the leader.
+
+    One repetition is not enough: each follower forwards puts to the former leader until it has noticed the loss itself.
+    """
+    revision = 0
+
+    def is_acknowledged() -> bool:
+        nonlocal revision
+        with contextlib.suppress(NotExecuted, OutcomeUnknown):
+            revision = put(endpoints, key, value)
+        return revision > 0
+
+    until(is_acknowledged, "a put is acknowledged")
+    return revision
+
+
 def fetch(endpoints: Sequence[str], timeout: float = CALL_TIMEOUT, **request: Any) -> Any:
     """The reply to a RangeRequest with these fields."""
     return _call(endpoints, timeout, lambda client: client.call("/etcdserverpb.KV/Range", etcd.RangeRequest(**request)))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import struct
@@ -31,7 +30,7 @@ from tests.conftest import CONSENSUS, size
 from tests.process.conftest import STEADY, Start
 from tests.process.disks.damage import SEGMENT, bytes_of, flip, log_after_failure
 from tests.process.disks.lying_server import NO_MAINTENANCE, SERVER
-from tests.process.recorder import fetch, leader_of, put, until
+from tests.process.recorder import fetch, leader_of, put, put_until_acknowledged, until
 from tests.stores import HAS_ROCKSDB, files_with_rows
 from tests.timeouts import WHILE_STARTING
 
@@ -45,17 +44,6 @@ def refusal(cluster: Cluster, *flags: str) -> str:
     """The log of the first node after a restart, which it must refuse."""
     cluster.launch(cluster.nodes[0], flags)
     return log_after_failure(cluster.nodes[0])
-
-
-def put_until_acknowledged(endpoints: list[str], key: bytes, value: bytes) -> None:
-    """Repeat a put until it is acknowledged. It may fail for a while after an election."""
-
-    def acknowledged() -> bool:
-        with contextlib.suppress(NotExecuted, OutcomeUnknown):
-            return put(endpoints, key, value) > 0
-        return False
-
-    until(acknowledged, "a put is acknowledged")
 
 
 def one_with_data(start: Start) -> Cluster:

@@ -43,14 +43,16 @@ def client(cluster: Proxied) -> Iterator[Client]:
 def page(cluster: Proxied, browser: Browser) -> Browser:
     """The dashboard of n1."""
     browser.open(f"{cluster.nodes[0].client_url}/ui/", ["leads"])
+    until(lambda: browser.evaluate("events !== undefined"), "the page listens")  # The text may appear before that.
     return browser
 
 
 def go(page: Browser, view: str, name: str, *texts: str) -> str:
-    """Follow a link to a view, and return its text once it contains these texts."""
+    """Follow a link to another view, and return its text once it contains these texts."""
     target = f"#/{view}/{quote(name, safe='')}"
-    page.evaluate(f"location.hash = {target!r}")
-    until(lambda: page.evaluate("drawnHash === location.hash"), "the view appears")
+    # Before the event, the previous view may still be drawn under the new URL, and it may have the same texts.
+    page.evaluate(f"new Promise(done => (onhashchange = () => done(), location.hash = {target!r}))")
+    until(lambda: page.evaluate("!isLoading"), "the view appears")
     return page.wait_for(*texts)
 
 

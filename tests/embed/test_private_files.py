@@ -3,6 +3,7 @@
 import os
 import stat
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -35,7 +36,9 @@ def exposed(*paths):
     for path in paths:
         if (mode := stat.S_IMODE(path.lstat().st_mode)) & 0o077:
             modes[path.as_posix()] = mode
-            modes |= exposed(*path.iterdir()) if path.is_dir() else {}
+            for child in path.iterdir() if path.is_dir() else ():
+                with suppress(FileNotFoundError):  # A running node renames its temporary files.
+                    modes |= exposed(child)
     return modes
 
 

@@ -13,6 +13,7 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster
 from tests.certificates import Authority
 from tests.process.conftest import COMMAND
+from tests.process.recorder import until
 from tests.process.security.tls_settings import context, flags
 from tests.timeouts import WHILE_STARTING
 
@@ -81,4 +82,5 @@ def test_only_the_revoked_client_loses_its_connections(tmp_path, processes):
         alice.put("k", "after")
         assert all(next_result(stream)["events"] for stream in kept) and next(kept_watch).events
         with pytest.raises(OstrakaError, match="was revoked"):
-            bob.get("k")
+            # Each process has its own timer, and this connection may be the only one of Bob at its process.
+            until(lambda: bob.get("k") is None, "Bob is refused")

@@ -165,7 +165,7 @@ def test_a_rule_that_one_lab_has_removed_is_not_missing_in_another(course):
 
     secret = secret_of(course)
     assert violated("consistency", "step=1&actions=break+stale-read,read+at+n2") == "answers to clients"
-    assert "Log replication" in get(course, f"/{secret}/replication/")[1] and course._run is None
+    assert "Log replication" in get(course, f"/{secret}/replication/")[1] and course._live_run._run is None
     assert violated("replication", "step=1&actions=wait") is None
     assert violated("consistency", "step=1&actions=wait,read+at+n2") is None
 

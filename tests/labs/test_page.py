@@ -12,8 +12,9 @@ import pytest
 import ostraka
 from ostraka import labs
 from ostraka.labs.page.document import html
+from ostraka.labs.page.live_run import MAX_ACTIONS
 from ostraka.labs.page.runs import LabRun
-from ostraka.labs.page.server import MAX_ACTIONS, LabServer
+from ostraka.labs.page.server import LabServer
 from tests.process.recorder import until
 
 pytestmark = [

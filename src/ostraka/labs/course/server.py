@@ -22,20 +22,20 @@ from zlib import crc32
 import msgspec
 
 from ostraka.errors import OstrakaError
-from ostraka.labs import NAMES, load
+from ostraka.labs import NAMES
 from ostraka.labs.course.grading import Grading
 from ostraka.labs.course.manual import LESSONS, Manual
-from ostraka.labs.lesson import Lab
 from ostraka.labs.page.document import html
-from ostraka.labs.page.server import ActionServer
+from ostraka.labs.page.live_run import LiveRun
 from ostraka.labs.raft.file import create_skeleton
 from ostraka.labs.raft.server import Viewer
+from ostraka.simulation.tools.view_server import LocalServer
 
 PORTS: Final = range(20_000, 30_000)  # Below those that a system gives to outgoing connections.
 POLL_INTERVAL: Final = 0.02  # Seconds between two looks of the serving thread for a job.
 
 
-class CourseServer(ActionServer):
+class CourseServer(LocalServer):
     """Serves the manual, all labs, and the reader's Raft in this file."""
 
     def __init__(self, file: Path) -> None:
@@ -44,6 +44,7 @@ class CourseServer(ActionServer):
         self._secret: Final = secrets.token_hex(16)
         self._grading: Final = Grading(file)
         self._viewer: Final = Viewer(file)
+        self._live_run: Final = LiveRun()
         self._lab_pages: Final[dict[str, bytes]] = {}
         self._jobs: Final[SimpleQueue[tuple[Callable[[], bytes], Future[bytes]]]] = SimpleQueue()
         self._creating: Final = Lock()  # The grader and the lab ask at once, and neither may read half a file.
@@ -81,9 +82,9 @@ class CourseServer(ActionServer):
             return self.manual.answer(path.rstrip("/") or next(iter(LESSONS)))
         match rest:
             case [name, ""] if name in NAMES:
-                return self._lab_pages.get(name) or self.in_turn(partial(self._lab_page, name)), "text/html"
+                return self._lab_pages.get(name) or self._in_turn(partial(self._lab_page, name)), "text/html"
             case [name, "act"] if name in NAMES:
-                return self.act(name, query)
+                return self._in_turn(partial(self._live_run.act, name, query)), "application/json"
             case ["raft", ""]:
                 self._create_file()
                 return self._viewer.page()
@@ -97,12 +98,9 @@ class CourseServer(ActionServer):
                 return msgspec.json.encode(self._grading.progress(query.get("number", ""))), "application/json"
         return None
 
-    def lab(self, name: str) -> Lab:
-        return load(name)
-
     def _lab_page(self, name: str) -> bytes:
         if name not in self._lab_pages:
-            self.end_run()  # A rule that it has removed would be missing in this lab, too.
+            self._live_run.end()  # A rule that it has removed would be missing in this lab, too.
             try:
                 self._lab_pages[name] = html(name, has_server=True).encode()
             except (OstrakaError, OSError) as error:  # Real members can't start.
@@ -125,7 +123,8 @@ class CourseServer(ActionServer):
 
     # The labs run in the thread that serves, so that Ctrl-C ends one at once.
 
-    def in_turn(self, job: Callable[[], bytes]) -> bytes:
+    def _in_turn(self, job: Callable[[], bytes]) -> bytes:
+        """Queue a job for that thread, and wait for its result."""
         result: Future[bytes] = Future()
         self._jobs.put((job, result))
         return result.result()
@@ -145,7 +144,7 @@ class CourseServer(ActionServer):
         super().server_close()
         self._grading.close()
         self._viewer.close()
-        self.end_run()
+        self._live_run.end()
 
 
 def _run_job(job: Callable[[], bytes], result: Future[bytes]) -> None:

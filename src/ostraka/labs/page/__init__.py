@@ -1,1 +1,1 @@
-"""A lab as a page. `runs` plays it, `document` makes the page, and `server` lets the learner act."""
+"""A lab as a page. `runs` plays it, `document` makes the page, `live_run` takes actions, and `server` serves both."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from ostraka.labs.page.server import parse_actions
+from ostraka.labs.page.live_run import parse_actions
 from ostraka.labs.raft.file import read_source
 from ostraka.labs.raft.grader.rules import Mistake
 from ostraka.labs.raft.process import RaftProcess, show

@@ -22,6 +22,7 @@ ONE_NODE = """
 put a 1
 get a
 ls
+rows
 txn '{{"success": [{{"request_put": {{"key": "b", "value": "2"}}}}]}}'
 watch a --rev 1 --count 1
 export

@@ -7,7 +7,8 @@ shift
 export WINEPREFIX=$folder/prefix WINEPATH="Z:$folder/python;Z:$folder/python/Library/bin" WINEDEBUG=-all
 # No downloads of .NET and a browser, no debugger, no menus. The mount manager would make each `os.stat` four times slower.
 export WINEDLLOVERRIDES="mscoree,mshtml,winedbg.exe,winemenubuilder.exe,mountmgr.sys=d"
-WINEDLLOVERRIDES+=";msvcp140=n"  # With Wine's own C++ library, RocksDB needs ten seconds to close.
+# The broadcast of Wine 8's own C++ library does not end a timed wait in RocksDB, whose close would then seem to hang.
+WINEDLLOVERRIDES+=";msvcp140=n"
 export LC_ALL=C.UTF-8  # For the names of files. Programs get the code page 1252.
 unset PYTHONDONTWRITEBYTECODE
 

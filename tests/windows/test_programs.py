@@ -13,6 +13,7 @@ import ostraka
 from ostraka.harness.cluster import free_ports
 from tests.embed.addresses import is_listening
 from tests.embed.readme_service import ROOT, SERVICE, SERVICE_TESTS
+from tests.stores import WITHOUT_ROCKSDICT, store_of
 from tests.windows import samples, worker
 from tests.windows.programs import OSTRAKA, TIMEOUT, fetch, wait_for
 
@@ -30,6 +31,16 @@ def test_a_directory_keeps_its_data_and_can_be_moved(launch, folder, form):
     (folder / "data").rename("moved")  # Windows refuses this while a file is open.
     with ostraka.connect(folder / "moved") as db:
         assert (db.get("a").value, db.get("b").value) == (samples.VALUE, b"from a command")
+
+
+def test_a_directory_on_sqlite_keeps_its_data_and_can_be_moved(launch, folder):
+    launch(*OSTRAKA, "put", "b", "from a command", "--endpoints", "./data", PYTHONPATH=str(WITHOUT_ROCKSDICT)).finish()
+    with ostraka.connect("./data") as db:
+        db.put("a", samples.VALUE)
+    (folder / "data").rename("moved")
+    with ostraka.connect("./moved") as db:
+        assert (db.get("a").value, db.get("b").value) == (samples.VALUE, b"from a command")
+    assert store_of(folder / "moved") == "SQLite"
 
 
 @pytest.mark.skipif(samples.GIVEN is None, reason="`make test-windows` gives a directory from Linux")

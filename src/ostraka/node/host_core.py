@@ -80,9 +80,8 @@ class HostCore:
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.
-        self.suspension = (
-            ""  # The reason why sharded keyspaces and buckets are not served: see `handshake.foreign_nodes`.
-        )
+        # The reason why sharded keyspaces and buckets are not served: see `handshake.foreign_nodes`.
+        self.suspension = ""
         self.suspends_all = False  # True if that also holds for the default keyspace.
         self.peers_may_lie = False  # True once a group with PBFT is open.
         self.started = self.stopped = False

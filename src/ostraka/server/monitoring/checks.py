@@ -68,9 +68,8 @@ class Checks:
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         if "backup_disk" in member.host.problems:
             advice = f"give --backup-dir another disk; or {advice}"
-        if self._is_low(
-            "space disk", member.space.disk_headroom, warning_threshold(member, self._process_stats.volume)
-        ):
+        threshold = warning_threshold(member, self._process_stats.volume)
+        if self._is_low("space disk", member.space.disk_headroom, threshold):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"

@@ -102,11 +102,8 @@ class Sampler:
         ]
         before, self._calls = self._calls, sum(stats.started for stats in method_stats)
         cpu, self._cpu = self._cpu, self._process_stats.cpu_seconds()
-        headroom = (
-            max(member.space.quota - member.space.size_in_use(), 0)
-            if member.space.quota
-            else member.space.disk_headroom
-        )
+        space = member.space
+        headroom = max(space.quota - space.size_in_use(), 0) if space.quota else space.disk_headroom
         sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))
         unfinished = host.log.delay(host.clock.now()) / SECOND
         sample = Sample(
@@ -115,13 +112,13 @@ class Sampler:
             latency=self._latency.read(timed),
             sync=round(unfinished, 6) if unfinished > max(sync or 0, MIN_UNFINISHED) else sync,
             delay=self._delay.read([self._lateness]),
-            size=member.space.state_size() + host.store.unflushed_size(),
+            size=space.state_size() + host.store.unflushed_size(),
             applied=member.group.applied if member.id in member.group.meta.members.everyone() else 0,
             lag=sum(max(0, group.status().commit - group.applied) for group in host.groups.values()),
             p99=self._p99.read(timed),
             cpu=round((self._cpu - cpu) / seconds, 3),
             memory=self._process_stats.memory(),
-            free=min(headroom, member.space.disk_headroom),
+            free=min(headroom, space.disk_headroom),
         )
         name = host.timeline.name(member.id)
         for threshold, value, kind, subject, measured in (

@@ -207,9 +207,8 @@ class Pipeline:
             deadline = member.host.clock.now() + member.request_timeout // 2
             if rpc.keyspace.name in backlogs.write_gaps:
                 yield Wait(partial(member.gates.pass_backlog, rpc), has_timeout=False)
-            while (
-                backlogs.space_returns and member.space.nears_limit(len(message)) and member.host.clock.now() < deadline
-            ):
+            size = len(message)
+            while backlogs.space_returns and member.space.nears_limit(size) and member.host.clock.now() < deadline:
                 yield Pause(MAX_WRITE_GAP)
 
     def _parse_early(self, rpc: Rpc, message: bytes) -> None:

@@ -174,11 +174,8 @@ class Signed:
         for command in batch:
             if type(command) is Txn and (refused := txn_error(command, member.max_txn_ops)) is not None:
                 raise CallRefused(refused.failure, refused.detail)
-        if (
-            member.space.may_lack_space()
-            and any(map(_adds_data, batch))
-            and member.space.lacks_space(rpc.call, rpc.size)
-        ):
+        space = member.space
+        if space.may_lack_space() and any(map(_adds_data, batch)) and space.lacks_space(rpc.call, rpc.size):
             raise CallRefused(NO_SPACE)
 
     def _signed(self, reply: bytes, statement: bytes) -> bytes:

@@ -88,9 +88,8 @@ class WaitingPorts:
             self._warning.cancel()
 
     async def _open(self) -> None:
-        from ostraka.server.joining.waiting.connection import (
-            WaitingConnection,  # Only a node that waits needs its libraries.
-        )
+        # Only a node that waits needs its libraries.
+        from ostraka.server.joining.waiting.connection import WaitingConnection
 
         ports = Ports(msgspec.structs.replace(self.config, listen_peer_urls=()), False, self._closers)
         self.credentials = bootstrap.load_client_credentials(self.config)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import pairwise
-from os.path import commonprefix
 from typing import Any, Final
 
 from ostraka.client.operations import LAST_KEY, prefix_end
@@ -53,12 +52,17 @@ def _keys_text(ranges: Sequence[NamedRange]) -> str:
     """Any key of a transaction may be the forbidden one. Of many, this names those whose prefixes differ first."""
     bounds = sorted({(named.key, named.end) for named in ranges})
     neighbours = pairwise(key for key, _ in bounds)
-    shared = [0, *(len(commonprefix(pair)) for pair in neighbours)]  # noqa: RUF071  # Keys are no paths.
+    shared = [0, *(_common_prefix_length(*pair) for pair in neighbours)]
     chosen = sorted(sorted(range(len(bounds)), key=shared.__getitem__)[:MAX_NAMED_RANGES])
     text = ", ".join(_range_text(*bounds[at]) for at in chosen)
     if len(bounds) > len(chosen):
         text += f" and {len(bounds) - len(chosen)} similar keys"
     return f" of at least one of {text}" if len(bounds) > 1 else text and f" {text}"
+
+
+def _common_prefix_length(one: bytes, other: bytes) -> int:
+    shorter = min(len(one), len(other))
+    return next((at for at in range(shorter) if one[at] != other[at]), shorter)
 
 
 def _range_text(key: bytes, end: bytes) -> str:

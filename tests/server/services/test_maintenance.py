@@ -11,6 +11,7 @@ from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, encode
 from ostraka.errors import Corruption, Overloaded, StorageError
 from ostraka.model.requests import Request
 from ostraka.server.services.cluster import hashing
+from ostraka.storage.table.table import HeldSpace
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import REQUEST_TIMEOUT, World
 from tests.server.services.maintenance_methods import DEFRAGMENT, HASH, HASH_KV
@@ -197,6 +198,18 @@ def test_a_failed_defragmentation_is_reported(monkeypatch, failure, status):
     monkeypatch.setattr(world.host.store, "compact", lambda done: done(failure))
     assert world.refused(DEFRAGMENT, b"") == (status, f"ostraka: {failure}")
     assert world.host.stopped == isinstance(failure, StorageError), "a table that can't be written stops the member"
+
+
+@pytest.mark.parametrize(
+    ("byzantine", "refusals", "waits"), [(False, 0, True), (False, 1, True), (True, 1, True), (True, 0, False)]
+)
+def test_defragmentation_waits_for_readers_but_not_for_a_checkpoint(monkeypatch, byzantine, refusals, waits):
+    """An idle cluster of PBFT keeps the view of its stable checkpoint for ever."""
+    world = World(byzantine=byzantine)
+    monkeypatch.setattr(world.host.store, "held_space", lambda: HeldSpace(refusals=refusals, delays_compaction=True))
+    outcomes = world.call(DEFRAGMENT, b"")
+    world.settle()
+    assert [outcome.status for outcome in outcomes] == ([] if waits else [Status.OK])
 
 
 def test_authentication_is_not_enabled():

@@ -234,7 +234,7 @@ class Maintenance:
                 self.member.host.fail(failure)
             status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
             return status, f"ostraka: {failure}"
-        while self.member.host.store.held_space().delays_compaction and not rpc.call.over:
+        while self._is_space_delayed() and not rpc.call.over:
             if (reader := self.member.store_readers.foreign) is not None:
                 return Status.FAILED_PRECONDITION, f"ostraka: the node can't free space: {reader.what}: {reader.advice}"
             yield Pause(_CHECK_INTERVAL)  # Backups, snapshots and hashes end by themselves.
@@ -244,6 +244,12 @@ class Maintenance:
             return b""
         self._pass_on(rpc, waiting[0], b"", (DEFRAGMENTED, " ".join(done)))
         return None
+
+    def _is_space_delayed(self) -> bool:
+        """True while a reader of the store delays the return of the space."""
+        held = self.member.host.store.held_space()
+        # PBFT always has a view of its stable checkpoint, which only later entries replace. Those rows are in use.
+        return held.delays_compaction and (held.refusals > 0 or not self.member.group.byzantine)
 
     def _await_sweeps(self, rpc: Rpc) -> Steps[None]:
         """Wait until the rows of earlier compactions are removed. A rewrite of the files would keep them.

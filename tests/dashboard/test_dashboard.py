@@ -134,7 +134,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
         scope = {"type": "http", "method": "GET", "path": "/", "headers": []}
         await asyncio.wait_for(app(scope, asyncio.Future, send), 30)
 
-    vars(member).update(ready=False, unready="it waits for its state", host=None, addresses={})
+    vars(member).update(ready=False, unready="it waits for its state", host=SimpleNamespace(initial_addresses={}))
     asyncio.run(ask())
     assert b"It waits for its state." in sent[-1]["body"]
     member.ready = True  # As during the recovery of its log.

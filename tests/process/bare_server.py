@@ -16,7 +16,7 @@ LACKING = {
         r"|copy_file_range|sendfile|splice|SPLICE_|eventfd|EFD_|memfd_|MFD_|pidfd_|pipe2|timerfd|TFD_|unshare|setns"
     ),
     socket: r"TCP_(?!NODELAY)|SO_(REUSEPORT|INCOMING|PEER)|SOCK_(CLOEXEC|NONBLOCK)|AF_(?!INET|UNIX|UNSPEC)",
-    fcntl: r"F_(?!GETFD|SETFD|GETFL|SETFL)",
+    fcntl: r"F_(?![GS]ET(FD|FL|LK)$|(RD|WR|UN)LCK$)",  # POSIX demands those that stay.
     termios: r"TIOC",
     time: r"CLOCK_(?!REALTIME|MONOTONIC$)",
 }

@@ -15,7 +15,7 @@ from ostraka.consensus.multipaxos.messages import (
     TakeOver,
 )
 from ostraka.model.effects import Discarded, Done, Lost, Rejected, Why
-from ostraka.model.events import Propose, SaveFailed, TransferLeadership
+from ostraka.model.events import Propose, Read, SaveFailed, TransferLeadership, Wake
 from ostraka.model.requests import Members, Request
 
 from .lone import Lone, value
@@ -62,6 +62,18 @@ def test_the_target_is_told_to_campaign_once_it_knows_that_all_slots_are_chosen(
     assert lone.said(Accept).chosen == 1, "n2 is told at once that slot 1 is chosen"
     heartbeat(lone, 2, chosen=1)
     assert lone.said(TakeOver) == TakeOver(lone.replica.promised, 1)
+
+
+@pytest.mark.parametrize("has_reads", [False, True])
+def test_a_lost_call_to_the_target_is_repeated(has_reads: bool) -> None:
+    """The round of each read postpones the next heartbeat. Writes would wait for the whole election timeout."""
+    lone, calls = handing_over(), 0
+    for token in range(10, 22):  # Three intervals of heartbeats.
+        lone.now += lone.replica.settings.heartbeat // 4
+        lone.do(Read((token,)) if has_reads else Wake())
+        calls += len(lone.sends(TakeOver))
+        lone.receive(3, Accepted(lone.replica.promised, 1, 0, 0, lone.replica.role.round))
+    assert 2 <= calls <= 3
 
 
 def test_a_transfer_accepts_no_request_and_the_leaders_own_requests_wait_for_the_target() -> None:

@@ -16,7 +16,7 @@ from ostraka.consensus.raft.messages import (
     Vote,
 )
 from ostraka.model.effects import Discarded, Done, Lost, Rejected, Why
-from ostraka.model.events import ForgetLeader, Propose, Receive, SaveFailed, TransferLeadership
+from ostraka.model.events import ForgetLeader, Propose, Read, Receive, SaveFailed, TransferLeadership, Wake
 from ostraka.model.ids import ORIGIN, Position
 from ostraka.model.requests import Members, Request
 
@@ -54,6 +54,18 @@ def test_the_target_is_told_to_campaign_once_it_has_all_entries_and_they_are_com
     assert lone.replica.commit == 2 and not lone.sends(TimeoutNow), "n2 lacks an entry"
     lone.acknowledge(2)
     assert lone.sends(TimeoutNow)[0].to == (2,)
+
+
+@pytest.mark.parametrize("has_reads", [False, True])
+def test_a_lost_call_to_the_target_is_repeated(has_reads: bool) -> None:
+    """The round of each read postpones the next heartbeat. Writes would wait for the whole election timeout."""
+    lone, calls = handing_over(), 0
+    for token in range(10, 22):  # Three intervals of heartbeats.
+        lone.now += lone.replica.settings.heartbeat // 4
+        lone.do(Read((token,)) if has_reads else Wake())
+        calls += len(lone.sends(TimeoutNow))
+        lone.acknowledge(3, round_=lone.replica.role.round)
+    assert 2 <= calls <= 3
 
 
 def test_waiting_requests_are_appended_before_the_transfer() -> None:

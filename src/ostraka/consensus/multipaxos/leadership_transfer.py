@@ -2,7 +2,7 @@
 
 Follows:  Ongaro's thesis §3.10 (leadership transfer extension), with Paxos' phase 1 in place of the vote.
 Departs:  the leader waits until all its proposals are chosen and the target knows them, so that no client loses its
-          answer. It repeats TakeOver with each heartbeat.
+          answer. It repeats TakeOver once per heartbeat interval.
 Evidence: tests/consensus/multipaxos/test_leadership_transfer.py, tests/consensus/test_engine_contract.py.
 """
 
@@ -42,7 +42,7 @@ def proceed(replica: Replica, role: Leader, transfer: Transfer) -> None:
 
     After that the leader uses no lease: a quorum must confirm it before each read. So the target need not wait.
     """
-    if (transfer.target_called and replica.now < role.heartbeat_at) or not leader_lease.may_count(replica, role):
+    if replica.now < transfer.repeat_at or not leader_lease.may_count(replica, role):
         return
     progress = role.progress.get(transfer.target)
     if progress is None or role.batches.batches or role.open:
@@ -50,7 +50,7 @@ def proceed(replica: Replica, role: Leader, transfer: Transfer) -> None:
     if progress.chosen < replica.chosen:
         role.heartbeat_due = role.heartbeat_due or progress.chosen_sent < replica.chosen
     else:
-        transfer.target_called = True
+        transfer.repeat_at = replica.settings.next_heartbeat(replica.now)
         role.leased = None
         replica.send_now((transfer.target,), TakeOver(role.ballot, replica.chosen))
 

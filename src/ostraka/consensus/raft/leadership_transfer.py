@@ -2,7 +2,7 @@
 
 Follows:  Ongaro's thesis §3.10 (leadership transfer extension).
 Departs:  the leader also waits until all of its log is committed, so that no caller loses its response. It repeats
-          TimeoutNow with each heartbeat.
+          TimeoutNow once per heartbeat interval.
           Members may have priorities: a leader transfers leadership to a voter of a higher priority that has caught up.
           Elections ignore priorities, so they cost no time when a leader is lost.
 Evidence: tests/consensus/raft/test_leadership_transfer.py, tests/stories/raft/leadership_transfer.story,
@@ -44,11 +44,11 @@ def caught_up(replica: Replica, role: Leader) -> list[NodeId]:
 
 def proceed(replica: Replica, role: Leader, transfer: Transfer) -> None:
     """Send TimeoutNow once the target has the leader's whole log, and all is committed. (Thesis §3.10, steps 2, 3)"""
-    if transfer.target_called and replica.now < role.heartbeat_at:
+    if replica.now < transfer.repeat_at:
         return
     last = replica.log.last.index
     if role.progress[transfer.target].match == last == replica.commit:
-        transfer.target_called = True
+        transfer.repeat_at = replica.settings.next_heartbeat(replica.now)
         replica.send_now((transfer.target,), leader_lease.give_up(replica, role))
 
 

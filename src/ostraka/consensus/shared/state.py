@@ -56,7 +56,9 @@ class Transfer:
     token: Token  # The token of the caller that requested the transfer; 0: the leader itself began the transfer.
     target: NodeId
     deadline: Instant
-    target_called: bool = False  # True if the target was told to campaign. It may then win even if this transfer fails.
+    # The time at which the target is told again to campaign; 0: it was not told yet. It does not follow the leader's
+    # heartbeats, since each round of reads postpones those.
+    repeat_at: Instant = 0
 
     def conclude(self, pending: PendingRequests, leader: NodeId) -> None:
         """Report the outcome of the transfer, now that the next leader is known."""
@@ -67,8 +69,8 @@ class Transfer:
 
     def report_failure(self, pending: PendingRequests) -> None:
         if self.token:
-            tokens = (self.token,)
-            pending.effects.append(Lost(tokens) if self.target_called else Rejected(tokens, Why.BEHIND, pending.leader))
+            tokens = (self.token,)  # A target that was told to campaign may still win.
+            pending.effects.append(Lost(tokens) if self.repeat_at else Rejected(tokens, Why.BEHIND, pending.leader))
 
 
 @dataclass(slots=True)

@@ -72,7 +72,7 @@ def test_a_corrupt_member_is_removed_and_added_again(operator):
 
 
 @long_search
-def test_backups_are_saved_by_hand_while_the_regular_ones_fail(operator):
+def test_backups_are_saved_by_hand_while_the_scheduled_ones_fail(operator):
     [node] = operator.found(1, "--backup-interval=5s")
     Path("backups").rename("unmounted")
     Path("backups").touch()

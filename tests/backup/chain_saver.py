@@ -7,7 +7,7 @@ from io import BytesIO
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular, saving, scheduled_saves
+from ostraka.admin.backup import saving, scheduled, scheduled_saves
 from ostraka.admin.backup.scheduled_saves import IncrementalSave
 from ostraka.admin.reporter import LOG
 from ostraka.backup.chains.stream import decode_header, decode_page, read_frames
@@ -47,7 +47,7 @@ class ChainSaver:
         self._life, self._found = 0, None
         self.restart()
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
-        monkeypatch.setattr(regular, "Client", lambda *_, **__: nullcontext("default"))
+        monkeypatch.setattr(scheduled, "Client", lambda *_, **__: nullcontext("default"))
         monkeypatch.setattr(scheduled_saves, "another_client", lambda _, keyspace: nullcontext(keyspace))
         monkeypatch.setattr(space, "MIN_FREE_BYTES", 0)
         monkeypatch.setattr(space, "ACCOUNTING_TIME", 0)
@@ -71,7 +71,7 @@ class ChainSaver:
         job = replace(job, midnights=self.midnights)
         cache = self._caches.setdefault(member, SaverCache())
         cache.manifests = self._found.manifests
-        self.text = regular.save_scheduled(
+        self.text = scheduled.save_scheduled(
             replace(job, series=self.series, is_incremental=True, period=self.period, member_space=self.member_space),
             cache,
         )

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup.regular import save_scheduled
+from ostraka.admin.backup.scheduled import save_scheduled
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.manifest import Manifest, Origin, Part
 from ostraka.backup.complete.schedule import BackupJob, read_record

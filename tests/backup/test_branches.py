@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from ostraka.admin import Catalog, retire_series
-from ostraka.admin.backup import regular
+from ostraka.admin.backup import scheduled
 from ostraka.backup.complete import series
 from ostraka.backup.complete.locations import Directory
 from ostraka.cli.__main__ import main
@@ -117,7 +117,7 @@ def test_clocks_decide_neither_the_newest_backup_nor_the_oldest(saver, productio
 
 def test_a_saver_that_dies_after_its_manifest_leaves_an_ordinary_backup(saver, production, monkeypatch):
     with monkeypatch.context() as killed, pytest.raises(ZeroDivisionError):
-        killed.setattr(regular, "_remember", lambda *_: 1 / 0)
+        killed.setattr(scheduled, "_remember", lambda *_: 1 / 0)
         killed.setattr(Directory, "delete", lambda self, name: None)
         production.save(3)
     assert chosen(saver) == 3

@@ -151,7 +151,7 @@ class World:
                 self.restore(earlier)
                 assert reason.endswith(earlier.path)
                 return False
-        assert reason.endswith("no backup before it is whole")
+        assert reason.endswith("no backup before it is complete")
         return False
 
     def restore(self, backup):

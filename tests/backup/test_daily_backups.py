@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup import regular
+from ostraka.admin.backup import scheduled
 from ostraka.backup.complete.series_time import DAY, HOUR
 from ostraka.backup.keeping.held_files import EVICTION_PAUSE
 from ostraka.backup.keeping.rules import Point, Rule, protected
@@ -119,7 +119,7 @@ def test_the_retries_of_a_failing_save_replace_only_one_daily_backup(tight, monk
     def lose_files(*_):
         raise OSError("the save has failed at its end")
 
-    monkeypatch.setattr(regular, "_require_files", lose_files)
+    monkeypatch.setattr(scheduled, "_require_files", lose_files)
     for days in (1, 0.01, 0.01):
         with pytest.raises(OSError):
             tight.save(days, 1)

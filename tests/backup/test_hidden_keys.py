@@ -20,7 +20,7 @@ from tests.database.local_database import LocalDatabase
 pytestmark = pytest.mark.medium
 
 
-@pytest.mark.parametrize("way", ["backup", "regular backup", "recover"])
+@pytest.mark.parametrize("way", ["backup", "scheduled backup", "recover"])
 def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
     use_small_steps(monkeypatch)
     old = tmp_path / "old"

@@ -283,8 +283,8 @@ def test_two_clients_save_to_one_file_at_the_same_time(tmp_path):
 
 
 def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
-    regular = tmp_path / "regular"
-    with cluster(tmp_path / "ours", flags=("--backup-dir", str(regular), "--backup-interval", "1s")) as ours:
+    scheduled = tmp_path / "scheduled"
+    with cluster(tmp_path / "ours", flags=("--backup-dir", str(scheduled), "--backup-interval", "1s")) as ours:
         ours.start()
         names = ["n1"]
         if CONSENSUS != "pbft":  # It has no sharded keyspaces.
@@ -298,12 +298,12 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
         assert main([*save, str(tmp_path / "missing" / "file")]) == 1
         capsys.readouterr()
         give_up = time.monotonic() + 60
-        while not all(list(regular.glob(f"{name}-*.db")) for name in names):
+        while not all(list(scheduled.glob(f"{name}-*.db")) for name in names):
             assert time.monotonic() < give_up, ours.nodes[0].log_tail()
             time.sleep(0.05)
-    found = sorted(regular.glob("*.db"))
+    found = sorted(scheduled.glob("*.db"))
     for path in (file, *found):
         assert main(["snapshot", "status", str(path), "-o", "json"]) == 0
     first = json.loads(capsys.readouterr().out.splitlines()[0])
     assert (first["revision"], first["totalKey"]) == (revision, 1)
-    assert sorted(each.name for each in tmp_path.iterdir()) == ["ours", "regular", "saved.db"]
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["ours", "scheduled", "saved.db"]

@@ -9,8 +9,8 @@ from itertools import count
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.admin.backup.regular import save_scheduled
 from ostraka.admin.backup.saving import ClusterSave
+from ostraka.admin.backup.scheduled import save_scheduled
 from ostraka.api import etcd
 from ostraka.backup.complete.schedule import BackupJob
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, summary
@@ -109,8 +109,8 @@ async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.real("the process of a regular backup")
-async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
+@pytest.mark.real("the process of a scheduled backup")
+async def test_a_scheduled_backup_has_the_present_keys_and_no_history(tmp_path):
     """The member reads the sharded keyspace from a data node, and the data node from its own files."""
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)

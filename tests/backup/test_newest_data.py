@@ -52,7 +52,7 @@ def value_in(cluster):
 
 
 def outage(cluster, is_shared):
-    """Let a bucket lose a replica, so that backups are incomplete. Returns the last whole one."""
+    """Let a bucket lose a replica, so that backups are incomplete. Returns the last complete one."""
     members = [cluster.add(*FLAGS, f"--backup-dir={cluster.directory}/saved{0 if is_shared else n}") for n in range(3)]
     for member in members:
         member.flags.append("--initial-cluster=" + ",".join(f"{each}={each.peer_url}" for each in members))

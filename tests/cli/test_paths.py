@@ -32,7 +32,7 @@ def test_a_server_refuses_a_url_and_does_not_log_its_password(flag):
 
 
 @pytest.mark.parametrize("url", [URL, "gs://company/secret", "s3:/company/secret"])
-def test_regular_backups_take_only_a_plain_url_of_s3(url):
+def test_scheduled_backups_take_only_a_plain_url_of_s3(url):
     with pytest.raises(ConfigurationError, match="--backup-dir: give a directory, or s3://") as refused:
         configure(["--backup-dir", url], {})
     assert "secret" not in str(refused.value)

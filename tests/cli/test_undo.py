@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from ostraka.admin.backup import saving
-from ostraka.admin.backup.regular import save_scheduled
+from ostraka.admin.backup.scheduled import save_scheduled
 from ostraka.admin.undo import plan, writing
 from ostraka.api import etcd
 from ostraka.backup.complete.schedule import BackupJob

@@ -388,5 +388,5 @@ def test_a_small_volume_stays_full_and_gets_new_backups_although_the_member_lack
     case = Case(members=1, layout="own volume", backup_volume=0.4, values=0.02, puts=1, history=10, other_files=1)
     with operated(tmp_path, replace(case, other_step=0.03), monkeypatch) as operator:
         assert {"backups thinned", "puts refused"} <= operator.run()
-        assert "the regular backup failed" not in operator.member.output()
+        assert "the scheduled backup failed" not in operator.member.output()
         assert operator.most_backups >= 0.9 * operator.backup_disk.size - Catalog(operator.place).choose().size

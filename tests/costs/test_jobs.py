@@ -89,7 +89,7 @@ def sharded_backup(commands):
 @pytest.mark.parametrize(("keys", "versions"), [(KEYS, 1), (KEYS, 10), (10 * KEYS, 1)])
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 @pytest.mark.parametrize("begin", [default_backup, sharded_backup])
-def test_a_regular_backup_reads_the_present_keys_once(work, begin, size, keys, versions):
+def test_a_scheduled_backup_reads_the_present_keys_once(work, begin, size, keys, versions):
     pieces = begin(writes(keys, versions, size))
     work.clear()
     assert len(b"".join(pieces)) > keys * size

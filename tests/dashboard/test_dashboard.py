@@ -146,7 +146,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
 @pytest.mark.parametrize(
     ("view", "texts"),
     [
-        ("", ["n1 leads", "leader", "Mean disk sync", "was added", " free", "CPU", "no regular backup", "orders"]),
+        ("", ["n1 leads", "leader", "Mean disk sync", "was added", " free", "CPU", "no scheduled backup", "orders"]),
         (f"keys/{quote('/app/', safe='')}", ["limits", "users/", "2 keys"]),
         (f"keys/{quote('/two' + chr(10) + 'lines/', safe='')}", ["inside"]),
         (f"key/{quote('/app/limits', safe='')}", ['"rate": 2', "History", "12345678901234567890"]),

@@ -221,7 +221,7 @@ def look_and_save(manual):
         for command in ("keyspace restore", "bucket save", "bucket restore"):
             manual.run(f"snapshots: {command}")
         assert client.bucket("cart2").set("key").value() == {b"element"} and copy.get("/config/a")
-    until(lambda: bool(list(Path("cluster").glob("n*/backups/*.manifest.json"))), "a regular backup is saved")
+    until(lambda: bool(list(Path("cluster").glob("n*/backups/*.manifest.json"))), "a scheduled backup is saved")
 
 
 def undo(manual):
@@ -292,12 +292,12 @@ def restore(manual):
     manual.nodes.close()
     init(f"{address()} --authority cluster/admin --dir restored")
     cores = manual.text("data-nodes: serve --name a", ("--name a", ""))[len("serve") :] if IS_SOAK else ""
-    manual.serve("restored/n1", "backup: serve --backup-dir", ("backups", "regular"), also=cores)
+    manual.serve("restored/n1", "backup: serve --backup-dir", ("backups", "scheduled"), also=cores)
     manual.directory = "restored"
     manual.run("backup: backup restore")  # It waits for the start.
     assert "restore" not in {each["kind"] for each in json.loads(manual.do("doctor -o json", None))["findings"]}
     assert manual.do("get /config/a") == manual.do("get /config/a --keyspace orders") == "/config/a\nfrom etcd\n"
-    until(lambda: bool(list(Path("regular").glob("*.manifest.json"))), "a regular backup is saved")
+    until(lambda: bool(list(Path("scheduled").glob("*.manifest.json"))), "a scheduled backup is saved")
 
 
 def new_cluster(manual, directory):

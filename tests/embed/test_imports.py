@@ -26,7 +26,7 @@ SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensu
         ("ostraka.server.process.main", ("ostraka.buckets.replica", "ostraka.backup.saving.export")),
         ("ostraka.cli.serve.command", ("argparse", "difflib")),
         ("ostraka.cli.commands.data.kv", ("cryptography", "nacl")),
-        ("ostraka.admin.backup.regular", ("ostraka.database.machine", "rocksdict")),
+        ("ostraka.admin.backup.scheduled", ("ostraka.database.machine", "rocksdict")),
     ],
 )
 def test_an_import_loads_only_what_it_needs(module, unwanted):

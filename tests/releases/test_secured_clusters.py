@@ -64,14 +64,14 @@ def backups():
     return sorted(Path("cluster/n1/backups").glob("*.manifest.json"))
 
 
-def test_the_folders_of_init_and_their_regular_backups_work(released):
+def test_the_folders_of_init_and_their_scheduled_backups_work(released):
     port, often = port_pair(), ("--backup-interval", "1s", "--backup-keep", "1000")
     output(*released, "init", f"127.0.0.1:{port}")
     with serving((*released, "serve"), port, *often):
         output(*released, "init", "--add-user", "shop", "--prefix", "/shop/")
         assert main(["put", "/shop/key", "old", "--config", ADMIN]) == 0
         earlier = len(backups())  # One more may have begun before the put.
-        until(lambda: len(backups()) > earlier + 1, "a regular backup")
+        until(lambda: len(backups()) > earlier + 1, "a scheduled backup")
     old = backups()
     with serving(SERVE, port, "--backup-interval", "1000h"):
         use_shop(b"old")

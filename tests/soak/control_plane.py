@@ -238,4 +238,4 @@ def await_scheduled_backup(manual, server):
         return len(json.loads(manual.capsys.readouterr().out or "[]"))
 
     wanted = count() + 2
-    server.until(lambda: count() >= wanted, "a regular backup has all objects")
+    server.until(lambda: count() >= wanted, "a scheduled backup has all objects")

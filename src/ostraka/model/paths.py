@@ -62,7 +62,7 @@ def require_local(given: str, option: str = "the path") -> str:
     """Return a path. Raises ConfigurationError for a URL, which the system would take for a folder such as `s3:`."""
     if match := _URL.match(given):  # The error omits the rest, which may have a password.
         raise ConfigurationError(
-            f"{option} begins with {match[1]!r} like a URL, but must be local: only whole backups can use S3. For a "
-            "local folder with such a name, give its absolute path"
+            f"{option} begins with {match[1]!r} like a URL, but must be local: only backups of a cluster can use S3. "
+            "For a local folder with such a name, give its absolute path"
         )
     return given

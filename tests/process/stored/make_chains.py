@@ -29,7 +29,7 @@ def manifests():
 def await_backup():
     """Wait for a backup that has all earlier writes."""
     earlier = len(manifests())  # One more may have begun already.
-    until(lambda: len(manifests()) > earlier + 1, "a regular backup")
+    until(lambda: len(manifests()) > earlier + 1, "a scheduled backup")
 
 
 def write_first(cluster):

@@ -40,7 +40,7 @@ def test_all_features_keep_their_promises_together(engine, seeds):
 
 
 def test_the_nodes_run_all_their_tasks():
-    unseen = {"an automatic compaction", "a regular backup", "a handover", "put: NoSpace", "a deleted user"}
+    unseen = {"an automatic compaction", "a scheduled backup", "a handover", "put: NoSpace", "a deleted user"}
     unseen |= {"a replica with altered values", "a judged watch that has ended", "a lease in a lasting partition"}
     for seed in range(200):
         world = World(seed, workload="mix", nodes=3, clients=1, faults=[Restarts, LowSpace])

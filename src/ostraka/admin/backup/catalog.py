@@ -174,18 +174,19 @@ class Backup:
         manifests = contents.manifests | {self._file: self._manifest}
         checks = ChainChecks(self._location, self._location.stamps(), {})
         past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
-        advice = "put that file back, since no backup before it is whole"
+        advice = "put that file back, since no backup before it is complete"
         for name, manifest in reversed(past):
             if not manifest.is_empty and checks.is_restorable(manifest):
                 last = Backup(self.path.removesuffix(self._file) + name, self._location, manifest)
                 advice = (
-                    f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"
+                    "put that file back, or give the last complete backup before it, "
+                    f"of {last._shown_end()}: {last.path}"
                 )
                 break
         unread = [name for name, file in checks.files.items() if not file.stamp]
         unread += [name for name, error in contents.unreadable.items() if _may_pass(error)]
         if unread:  # The advice may go back too far.
-            return f"put that file back; to learn the last whole backup, try again once {unread[0]} can be read"
+            return f"put that file back; to learn the last complete backup, try again once {unread[0]} can be read"
         return advice
 
 

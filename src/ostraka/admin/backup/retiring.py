@@ -32,9 +32,9 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     checks = ChainChecks(storage, storage.stamps(), {})
     if delete and has_data and not any(not backup.is_empty and checks.is_restorable(backup) for backup in others):
         raise Refused(
-            f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
-            "room, delete the files of the oldest backups yourself. But never delete a .zst file, which newer backups "
-            "need: move all files to another place instead; nothing was done"
+            f"no other series in {location} has a complete backup with data: wait for one, or omit --delete. If it "
+            "lacks room, delete the files of the oldest backups yourself. But never delete a .zst file, which newer "
+            "backups need: move all files to another place instead; nothing was done"
         )
     last = max(backups.values(), key=lambda backup: backup.ended)
     if delete and not force and (datetime.now(UTC) - last.ended).total_seconds() < live_seconds(last):

@@ -210,6 +210,7 @@ def _state(backup: Backup, catalog: Catalog) -> str:
         return "broken"
     if backup.series in catalog.retired:
         return "retired"
+    # Scripts compare these documented values, so a complete backup is still listed as "whole".
     return "incomplete" if backup.missing else "empty" if backup.is_empty else "whole"
 
 

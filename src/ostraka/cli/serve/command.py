@@ -173,7 +173,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
     if config.join and (
         config.backups.directory or config.corruption_checks.interval or config.corruption_checks.after_compaction
     ):
-        warnings.append("only members make regular backups and schedule checks: a data node ignores these flags")
+        warnings.append("only members run scheduled backups and checks: a data node ignores these flags")
         checks = CorruptionChecks(config.corruption_checks.at_start)
         config = msgspec.structs.replace(config, backups=BackupSettings(), corruption_checks=checks)
     check(config)

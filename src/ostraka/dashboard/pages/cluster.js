@@ -34,7 +34,7 @@ function placementTable() {
 
 function lastBackup({ members }) {
   const time = Math.max(0, ...members.map((each) => each.health?.last_backup ?? 0));
-  return time ? `last backup ${day(time) === day(Date.now() / 1000) ? "today" : day(time)}, ${clock(time)}` : "no regular backup";
+  return time ? `last backup ${day(time) === day(Date.now() / 1000) ? "today" : day(time)}, ${clock(time)}` : "no scheduled backup";
 }
 
 async function cluster(_, now) {

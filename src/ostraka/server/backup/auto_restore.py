@@ -79,7 +79,9 @@ class AutoRestore:
         self._next_attempt: Instant | None = 0  # None during an attempt.
         member.records.lost_backup = pending.saved_at
         if pending.warning:  # At once, since an operator's command looks for it before it gives its order.
-            member.host.report(_WARNING_KEY, Problem("the newest whole backup is not the newest one", pending.warning))
+            member.host.report(
+                _WARNING_KEY, Problem("the newest complete backup is not the newest one", pending.warning)
+            )
 
     def hear_initial_members(self) -> Waits[None]:
         """Wait until all initial members have told what they have found."""

@@ -46,12 +46,12 @@ VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
 REVIEW_INTERVAL: Final[Duration] = 600 * SECOND  # Time between two checks of the backups by a former saver.
 
 _FAILED: Final = Problem(
-    "its regular backup fails",
+    "its scheduled backup fails",
     "read the reason in its log; until that is solved, run `ostraka backup save`; without a quorum, "
     "`ostraka snapshot save --stale --keyspace default` still saves that keyspace",
 )
 _SHARES_DISK: Final = Problem(
-    "its regular backups are on the disk of its data, so they would be lost with it",
+    "its scheduled backups are on the disk of its data, so they would be lost with it",
     "give --backup-dir a shared directory, another disk or S3",
 )
 _DAMAGE_ADVICE: Final = (
@@ -75,7 +75,7 @@ def failure_problem(failure: str, age: float) -> Problem:
     if not missing:
         return _FAILED
     result = "there is no backup of the last day" if age > DAY else "the newest one grows old"
-    return Problem(f"its regular backup lacks at least {missing} MiB of space, so {result}", _MAKE_SPACE)
+    return Problem(f"its scheduled backup lacks at least {missing} MiB of space, so {result}", _MAKE_SPACE)
 
 
 class BackupSchedule:
@@ -264,8 +264,8 @@ class BackupSchedule:
         host.report("backup_failed", failure_problem(failure, age) if failure else None)
         if failure:
             host.metrics.backups_failed += 1
-            log.error("the regular backup failed: %s", failure)
-            text = "could not save a regular backup: its log has the reason"
+            log.error("the scheduled backup failed: %s", failure)
+            text = "could not save a scheduled backup: its log has the reason"
         else:
             host.metrics.backups_saved += 1
             text = f"has saved the backup {description}"

@@ -145,7 +145,7 @@ class Checks:
         if backups.is_incremental:
             backups = backups.in_effect(member.group.supports(Feature.BACKUP_SERIES))
         if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:
-            what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
+            what = f"the scheduled backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             advice = "if `ostraka events` shows progress, wait; else read its log, and run `ostraka backup save`"
             yield "backup_overdue", Problem(what, advice)
 

@@ -330,7 +330,7 @@ class SimulatedBackups:
             self._record = BackupRecord("", saved_at=time, series=Series(newest=str(time)))
             done("", "without contents")
 
-        self._computer.count("a regular backup")
+        self._computer.count("a scheduled backup")
         self._computer.after(roll(self._rng, SECOND), saved if roll(self._rng, 4) else partial(done, "by chance", ""))
 
 

@@ -235,17 +235,19 @@ def _choices(empty: list[Notice], options: str = "") -> str:
 
 def passed_over(empty: list[Notice], options: str = "") -> str:
     """The warning if any member has incomplete backups after the `newest_backup`; "" if none has."""
-    whole = newest_backup(empty)
-    if whole is None or whole.missing:
+    complete = newest_backup(empty)
+    if complete is None or complete.missing:
         return ""
     incomplete = [(notice.name, tip) for notice in empty if notice.search for tip in notice.search.incomplete]
-    newest = whole
+    newest = complete
     holder = ""
     for name, tip in incomplete:
         if tip.descends_from(newest):
             newest = tip
             holder = name
-    return incomplete_warning(whole.time, newest.time, newest.missing, newest.path, holder, options) if holder else ""
+    if not holder:
+        return ""
+    return incomplete_warning(complete.time, newest.time, newest.missing, newest.path, holder, options)
 
 
 def newest_backup(empty: list[Notice]) -> Tip | None:

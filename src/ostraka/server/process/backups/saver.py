@@ -1,4 +1,4 @@
-"""Starts the process of each scheduled backup, `admin.backup.regular`, which is a client of this member.
+"""Starts the process of each scheduled backup, `admin.backup.scheduled`, which is a client of this member.
 
 It has no certificate or password. It gets a socket that only the member's user can reach, and a token for `root`.
 """
@@ -165,7 +165,7 @@ class ScheduledBackups:
             with self._opened:
                 job = replace(job, endpoint=await self._listen(), token=token)
                 variables = {**os.environ, JOB_VARIABLE: msgspec.json.encode(job).decode()}
-                process = BackupProcess("admin.backup.regular", (), received, ended.put_nowait, variables)
+                process = BackupProcess("admin.backup.scheduled", (), received, ended.put_nowait, variables)
                 self._opened.callback(process.stop)
                 failure = await asyncio.wait_for(ended.get(), SAVE_TIMEOUT)
         except (OSError, UnicodeError) as error:

@@ -63,8 +63,8 @@ class Liveness:
         self._world.wait_until(lambda: self._ready(self._calls.nodes) == self._calls.nodes, "nodes are ready")
         self.check_ready_nodes()
         if self._world.config.flags.backups.directory:
-            counts, before = self._world.counts, self._world.counts["a regular backup"]
-            self._world.wait_until(lambda: counts["a regular backup"] > before, "regular backups have begun")
+            counts, before = self._world.counts, self._world.counts["a scheduled backup"]
+            self._world.wait_until(lambda: counts["a scheduled backup"] > before, "scheduled backups have begun")
 
     def check_ready_nodes(self) -> None:
         """Check that no node stays ready while all its linearizable reads fail."""

@@ -1,8 +1,7 @@
 """The process that a member starts for each scheduled backup. It runs the ordinary save, and deletes old backups.
 
 A slow or full backup disk therefore delays no request. Its output has the texts for events. The same process runs
-the ordinary restore for `--auto-restore`. The module keeps its name, since a running member starts it by name, also
-after its package was upgraded.
+the ordinary restore for `--auto-restore`.
 """
 
 from __future__ import annotations

@@ -128,6 +128,10 @@ def test_a_directory_in_a_file_must_not_depend_on_the_working_directory(monkeypa
     [
         ("127.0.0.1:3", "", False),
         ("127.0.0.1:2", "", True),
+        ("localhost:2", "", True),
+        ("[::1]:2", "", True),
+        ("localhost:3", "", False),
+        ("127.0.0.2:2", "", False),
         ("127.0.0.1:3", "cacert: ca.crt", True),
         ("http://127.0.0.1:3", "cacert: ca.crt", False),
     ],

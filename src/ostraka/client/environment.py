@@ -82,7 +82,7 @@ def _refuse_two_databases(exported: str, path: str, in_file: str, has_ca: bool) 
         return
     has_directory = any(isinstance(parse_address(address), Path) for address in (exported, in_file))
     is_verified = has_ca and not has_directory and "http://" not in exported  # Another cluster fails the handshake.
-    if set(used).isdisjoint(ignored) and not is_verified:
+    if set(map(_normalized, used)).isdisjoint(map(_normalized, ignored)) and not is_verified:
         raise ConfigurationError(
             f"{ENDPOINTS_VARIABLE} names {','.join(used)}, but {path} in {CONFIG_VARIABLE} names {','.join(ignored)}: "
             f"run `unset {ENDPOINTS_VARIABLE}` for the latter, or `unset {CONFIG_VARIABLE}` for the former"
@@ -93,6 +93,12 @@ def _endpoints(address: str) -> list[str]:
     """The whole path of a directory, or endpoints without their schemes. Raises ValueError."""
     parsed = parse_address(address)
     return [str(parsed)] if isinstance(parsed, Path) else [endpoint.rpartition("://")[2] for endpoint in parsed]
+
+
+def _normalized(endpoint: str) -> str:
+    """One spelling for `localhost` and its two addresses."""
+    host, _, port = endpoint.rpartition(":")
+    return f"localhost:{port}" if host.lower() in ("localhost", "127.0.0.1", "[::1]") else endpoint
 
 
 def _read_file(path: Path) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Calls that a transaction must see finished before it commits.
+"""Calls that a transaction must see finished before it commits: its writes and checks, but not its reads.
 
 A coroutine without `await` never runs. So a debit would commit without its credit, or without the check of its lock.
 
@@ -50,5 +50,6 @@ def as_coroutine_function(function: Method) -> Method:
     """Mark a plain function that returns a coroutine, so that frameworks and mocks await its result."""
     if sys.version_info >= (3, 12):
         return inspect.markcoroutinefunction(function)
-    vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    # Python 3.11 knows only this flag. It does not change the execution: an instruction creates a coroutine.
+    function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
     return function

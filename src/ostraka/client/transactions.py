@@ -206,13 +206,10 @@ class AsyncTransaction(AsyncBasicKV):
 
     Raises Conflict if another transaction has changed what this one has read: nothing was written, so run it again.
     Raises OutcomeUnknown only if no member could tell the outcome before the client's timeout.
-    Raises Refused, and writes nothing, if one of its calls was not awaited.
+    Raises Refused, and writes nothing, if a write or a `require` was not awaited.
     """
 
     put = _awaited(AsyncBasicKV.put)
-    get = _awaited(AsyncBasicKV.get)
-    get_prefix = _awaited(AsyncBasicKV.get_prefix)
-    range = _awaited(AsyncBasicKV.range)
     delete = _awaited(AsyncBasicKV.delete)
 
     def __init__(self, calls: Calls, attempts: Attempts, sessions: CommitSessions | None = None) -> None:
@@ -297,7 +294,7 @@ class AsyncTransaction(AsyncBasicKV):
             raise Refused(f"the transaction wrote nothing, since {refusal}")
         # An error must not hide a commit. Later readers try these writes again.
         with suppress(OstrakaError) if self.revision else nullcontext():
-            for write in self._afterwards.values() if kind is None else ():
+            for write in list(self._afterwards.values()) if kind is None else ():  # An unfinished read may add more.
                 await write.store()
 
     def _expect(self, call: Coroutine[Any, Any, Any]) -> None:
@@ -493,9 +490,12 @@ class AsyncTransaction(AsyncBasicKV):
         hot_keys.update(pair.key for pair in granted.kvs if pair.mod_revision > snapshot)
         return granted
 
-    async def _reserve_hot_keys(self, reads: list[Any]) -> None:
+    def _read_ranges(self) -> list[Any]:
+        return [etcd.KeyRange(key=key, range_end=end) for key, end in self._reads]
+
+    async def _reserve_hot_keys(self) -> None:
         """Wait in order before the first commit, since it would probably fail, or make the holder's commit fail."""
-        granted = await self._reserve(self._snapshot, reads, list(self._writes))
+        granted = await self._reserve(self._snapshot, self._read_ranges(), list(self._writes))
         self._reservation = granted.reservation
         for pair in granted.kvs:
             if pair.mod_revision > self._snapshot:
@@ -505,16 +505,15 @@ class AsyncTransaction(AsyncBasicKV):
     async def _commit(self) -> None:
         if self._is_sharded:  # The groups of a sharded keyspace can't add.
             await self._compute_sums(list(self._writes), None)
-        reads = [etcd.KeyRange(key=key, range_end=end) for key, end in self._reads]
         is_hot = any(key in self._sessions.hot_keys for key, _ in self._reads)
         if is_hot and self._attempts.is_retried and not self._attempts.failed:
-            await self._reserve_hot_keys(reads)
+            await self._reserve_hot_keys()
         keys_by_ttl: dict[int, list[bytes]] = {}
         for key, write in self._writes.items():
             if write.ttl:
                 keys_by_ttl.setdefault(write.ttl, []).append(key)
         try:
-            self.revision = await write_with_ttls(self._calls, keys_by_ttl, partial(self._send_commit, reads))
+            self.revision = await write_with_ttls(self._calls, keys_by_ttl, self._send_commit)
         except LeaseNotFound:
             await self._check_kept_leases()
             raise
@@ -533,13 +532,13 @@ class AsyncTransaction(AsyncBasicKV):
             if not response.kvs or response.kvs[0].lease != lease:
                 raise Conflict(f"the key {key[:64]!r} has expired after this transaction had read it") from None
 
-    async def _send_commit(self, reads: list[Any], leases: Mapping[int, int]) -> int:
+    async def _send_commit(self, leases: Mapping[int, int]) -> int:
         """Commit, and return the revision. `leases`: one for each TTL."""
         self._attempts.last_commit = request = etcd.CommitRequest(
             revision=self._snapshot,
             first_revision=self._attempts.first_revision,
             request=self._attempts.request,
-            reads=reads,
+            reads=self._read_ranges(),  # Only now: an unfinished read may have replaced an `add` by a read and a put.
             writes=[
                 etcd.Write(
                     key=key,

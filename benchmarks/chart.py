@@ -11,7 +11,7 @@ from html import escape
 
 from benchmarks.harness.cluster import REPOSITORY
 
-PAGE = REPOSITORY / "docs/operate/performance.md"
+PAGE = REPOSITORY / "docs/reference/performance.md"
 CHART = REPOSITORY / "docs/drawings/throughput.svg"
 SYSTEMS = ("etcd", "Ostraka")
 TITLE = "Requests per second with three members: more is better"

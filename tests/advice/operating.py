@@ -15,7 +15,7 @@ from ostraka.client import Client
 from ostraka.client.diagnosis import fetch
 from ostraka.transport.urls import endpoint
 from tests.advice.data import check_data, store_data
-from tests.deploy.manual import OFFLINE, PAGES
+from tests.deploy.manual import OFFLINE, OPERATING_PAGES
 from tests.virtual.cluster import Node, until, virtual_cluster
 from tests.virtual.system import machines
 
@@ -104,7 +104,7 @@ class Operator:
 
     def follow(self, command, page="cluster", renamed=("", "")):
         """Run a command that the page has. `renamed`: a name in it, and its replacement."""
-        assert re.search(rf"(?m)ostraka {re.escape(command)}(`|$| +#)", (PAGES / f"{page}.md").read_text())
+        assert re.search(rf"(?m)ostraka {re.escape(command)}(`|$| +#)", OPERATING_PAGES[page].read_text())
         return self.do(command.replace(*renamed))
 
     def findings(self):

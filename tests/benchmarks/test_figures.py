@@ -55,9 +55,9 @@ def test_a_busy_machine_is_refused(monkeypatch):
         figures.await_quiet_machine()
 
 
-@pytest.mark.parametrize("name", ["performance.md", "pauses.md"])
+@pytest.mark.parametrize("name", ["reference/performance.md", "operate/pauses.md"])
 def test_each_table_of_a_page_comes_from_its_command(name):
-    text = (REPOSITORY / "docs/operate" / name).read_text("utf-8")
+    text = (REPOSITORY / "docs" / name).read_text("utf-8")
     blocks = re.compile(rf"{BEGIN.pattern}((?s:.*?)){END}", re.MULTILINE)
     assert not TABLE.search(blocks.sub("", text))
     for command, content in blocks.findall(text):

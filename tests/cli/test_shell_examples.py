@@ -18,6 +18,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.conftest import CONSENSUS
+from tests.deploy.manual import OPERATING_PAGES
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("the manual's commands")]
 
@@ -27,7 +28,7 @@ PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", "pip", "python")
 
 ELSEWHERE = {
-    **{f"docs/operate/{page.name}": r"" for page in ROOT.glob("docs/operate/*.md")},  # tests/deploy/test_operating.py
+    **{str(page.relative_to(ROOT)): r"" for page in OPERATING_PAGES.values()},  # tests/deploy/test_operating.py
     "README.md": r"make |pip |ostraka (serve|status)",  # CI, and tests/process/test_serve.py
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
     "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py

@@ -1,4 +1,4 @@
-"""The commands of docs/operate/sites.md, and the leader zones of a keyspace's copies."""
+"""The commands of docs/reference/sites.md, and the leader zones of a keyspace's copies."""
 
 import json
 import re
@@ -19,7 +19,7 @@ from tests.timeouts import WHILE_STARTING
 pytestmark = pytest.mark.medium
 
 
-PAGE = (Path(__file__).parents[2] / "docs/operate/sites.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/sites.md").read_text()
 
 
 class Sites(Cluster):

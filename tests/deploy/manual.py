@@ -1,4 +1,4 @@
-"""Runs the commands in the code blocks of docs/operate, and knows those that are left."""
+"""Runs the commands in the code blocks of the pages for operators, and knows those that are left."""
 
 import os
 import re
@@ -14,6 +14,11 @@ from tests.process.security.secured import url_of
 from tests.timeouts import WHILE_STARTING
 
 PAGES = Path(__file__).parents[2] / "docs/operate"
+REFERENCE = PAGES.with_name("reference")
+# The guides, and the pages of the reference that have commands for operators. Tests name a page by its stem.
+OPERATING_PAGES = {page.stem: page for page in sorted(PAGES.glob("*.md"))} | {
+    name: REFERENCE / f"{name}.md" for name in ("audit-log", "data-nodes", "performance", "signing", "sites")
+}
 OFFLINE = ("init", "backup verify", "snapshot status", "snapshot restore", "recover")
 
 
@@ -31,7 +36,7 @@ class Manual:
     def __init__(self, nodes, capsys):
         self.nodes, self.capsys = nodes, capsys
         self.directory = "cluster"  # The folders of the cluster that gets the commands.
-        self.commands = [f"{page.stem}: {each}" for page in sorted(PAGES.glob("*.md")) for each in commands_of(page)]
+        self.commands = [f"{name}: {each}" for name, page in OPERATING_PAGES.items() for each in commands_of(page)]
         self.left = set(self.commands)
 
     def texts(self, pattern):

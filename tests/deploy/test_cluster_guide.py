@@ -94,9 +94,9 @@ def test_a_forgotten_root_password_is_reset(tmp_path, monkeypatch, capsys):
         assert run(f"user list --endpoints {client} --user root:forgotten") == 1
 
 
-@pytest.mark.parametrize("page", ["configuration.md", "monitoring.md"])
+@pytest.mark.parametrize("page", ["reference/configuration.md", "operate/monitoring.md"])
 def test_the_server_accepts_the_examples_of_settings(page, tmp_path):
-    examples = re.findall(r"```yaml\n(.*?)```", (PAGES / page).read_text(), re.DOTALL)
+    examples = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
     assert examples
     file = Path(tmp_path, "ostraka.yaml")
     file.write_text("")

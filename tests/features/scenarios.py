@@ -207,7 +207,7 @@ def users(at):
 
 
 def users_with_keys(at):
-    """[users with keys, and their roles](../operate/signing.md#users)"""
+    """[users with keys, and their roles](../reference/signing.md#users)"""
     name, add = at.name, f"user add {at.name} --public-key={at.site.new_key(at.name)}"
     if not at.site.signs:
         at.run(add)
@@ -289,7 +289,7 @@ def replacement(at):
 
 
 def data_nodes(at):
-    """[data nodes](../operate/data-nodes.md)"""
+    """[data nodes](../reference/data-nodes.md)"""
     joining = {"name": at.name, "peer_urls": [_unused_url()], "disk": at.number, "version": commands.COMMAND_VERSION}
     at.call("Joining/Join", client_urls=[_unused_url()], **joining)
     at.call("Nodes/Drain", node=at.name)

@@ -1,4 +1,4 @@
-"""The people of docs/operate/signing.md, who run its commands in folders of their own."""
+"""The people of docs/reference/signing.md, who run its commands in folders of their own."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from ostraka.harness.cluster import MemberProcess, choose_addresses
 from tests.preloaded import run
 from tests.timeouts import DURING_FAULTS
 
-MANUAL = Path(__file__).parents[3] / "docs" / "operate" / "signing.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "signing.md"
 FOUNDING_SECTIONS = "Bootstrap a cluster", "Users", "Replace a member", "Consents"
 OSTRAKA = (sys.executable, "-P", "-m", "ostraka.cli")
 

@@ -1,4 +1,4 @@
-"""Four organisations follow docs/operate/signing.md word for word, each in a folder of its own.
+"""Four organisations follow docs/reference/signing.md word for word, each in a folder of its own.
 
 In `make soak`, they replace every member, and restart all of them after each step.
 """

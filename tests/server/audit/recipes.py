@@ -1,4 +1,4 @@
-"""Runs the searches of docs/operate/audit-log.md as they are printed, with other arguments."""
+"""Runs the searches of docs/reference/audit-log.md as they are printed, with other arguments."""
 
 import json
 import re
@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
-from tests.deploy.manual import PAGES
+from tests.deploy.manual import REFERENCE
 
-PAGE = (PAGES / "audit-log.md").read_text()
+PAGE = (REFERENCE / "audit-log.md").read_text()
 BY_KEY, BY_LEASE, BY_REVISION = re.findall(r"(?s)```sh\n(.*?)```", PAGE)
 
 needs_jq = pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")

@@ -1,4 +1,4 @@
-"""The steps of docs/operate/audit-log.md, on whole nodes."""
+"""The steps of docs/reference/audit-log.md, on whole nodes."""
 
 import errno
 import json

@@ -31,7 +31,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Line(msgspec.Struct, omit_defaults=True, kw_only=True, gc=False):
-    """One call. docs/operate/audit-log.md describes the fields. Texts from clients must have passed `bounded`."""
+    """One call. docs/reference/audit-log.md describes the fields. Texts from clients must have passed `bounded`."""
 
     time: str
     node: str

@@ -414,7 +414,7 @@ def _check_engine(config: ServerConfig) -> None:
     if config.requires_users and signs:
         raise ConfigurationError(
             f"--require-users does not work with --consensus {config.consensus}: leave it out, and give a bootstrap "
-            "file as --cluster-keys, which enables users (docs/operate/signing.md)"
+            "file as --cluster-keys, which enables users (docs/reference/signing.md)"
         )
     checks = config.corruption_checks != CorruptionChecks()
     for flag, number in (

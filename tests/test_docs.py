@@ -15,13 +15,13 @@ from tests.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-RELEASE_PAGES = ("upgrades", "stored-data")
+RELEASE_PAGES = (ROOT / "docs/operate/upgrades.md", ROOT / "docs/reference/stored-data.md")
 GUIDES = [
     ROOT / "README.md",
     *(
         page
         for page in PAGES
-        if page.parent.name in ("start", "use", "operate", "reference") and page.stem not in RELEASE_PAGES
+        if page.parent.name in ("start", "use", "operate", "reference") and page not in RELEASE_PAGES
     ),
 ]
 RELEASE_NAMES = [*RELEASES, *re.findall(r"^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)]
@@ -98,7 +98,7 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
     found = releases_and_goals(page.read_text())
-    assert not found, "upgrade steps belong in CHANGELOG.md, and notes on old data in docs/operate/stored-data.md"
+    assert not found, "upgrade steps belong in CHANGELOG.md, and notes on old data in docs/reference/stored-data.md"
 
 
 def releases_and_goals(text: str) -> list[str]:
@@ -177,7 +177,7 @@ def changelog() -> dict[str, list[str]]:
 
 def formats() -> dict[str, list[str]]:
     """The rows of the table of formats, by their first cell."""
-    table = section(ROOT / "docs/operate/stored-data.md", "formats").partition("| format |")[2].partition("\n\n")[0]
+    table = section(ROOT / "docs/reference/stored-data.md", "formats").partition("| format |")[2].partition("\n\n")[0]
     rows = [[cell.strip() for cell in row.split("|")[1:-1]] for row in f"| format |{table}".splitlines()]
     return {name: cells for name, *cells in rows}
 
@@ -207,7 +207,7 @@ def test_old_entries_of_the_changelog_have_only_upgrade_steps() -> None:
 
 def test_upgrade_steps_are_only_in_the_changelog() -> None:
     for page in RELEASE_PAGES:
-        found = [each for each in anchors(ROOT / f"docs/operate/{page}.md") if re.search(r"from-(\d|commit)", each)]
+        found = [each for each in anchors(page) if re.search(r"from-(\d|commit)", each)]
         assert not found, f"move {found} to CHANGELOG.md"
 
 

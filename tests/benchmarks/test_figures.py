@@ -55,7 +55,7 @@ def test_a_busy_machine_is_refused(monkeypatch):
         figures.await_quiet_machine()
 
 
-@pytest.mark.parametrize("name", ["reference/performance.md", "operate/pauses.md"])
+@pytest.mark.parametrize("name", ["reference/performance.md", "reference/pauses.md"])
 def test_each_table_of_a_page_comes_from_its_command(name):
     text = (REPOSITORY / "docs" / name).read_text("utf-8")
     blocks = re.compile(rf"{BEGIN.pattern}((?s:.*?)){END}", re.MULTILINE)

@@ -11,7 +11,7 @@ from ostraka.database.commands import COMMAND_VERSION, Code
 from ostraka.database.features import Feature
 
 SOURCE = Path(ostraka.__file__).parent
-MANUAL = Path(__file__).parents[2] / "docs/operate/stored-data.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/stored-data.md"
 
 
 def test_the_manual_has_a_row_for_each_version():

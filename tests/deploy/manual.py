@@ -17,7 +17,8 @@ PAGES = Path(__file__).parents[2] / "docs/operate"
 REFERENCE = PAGES.with_name("reference")
 # The guides, and the pages of the reference that have commands for operators. Tests name a page by its stem.
 OPERATING_PAGES = {page.stem: page for page in sorted(PAGES.glob("*.md"))} | {
-    name: REFERENCE / f"{name}.md" for name in ("audit-log", "data-nodes", "performance", "signing", "sites")
+    name: REFERENCE / f"{name}.md"
+    for name in ("audit-log", "data-nodes", "overload", "performance", "signing", "sites", "snapshots")
 }
 OFFLINE = ("init", "backup verify", "snapshot status", "snapshot restore", "recover")
 

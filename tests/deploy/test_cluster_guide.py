@@ -13,7 +13,7 @@ from ostraka.client import Put
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE, free_ports
 from tests.conftest import CONSENSUS
-from tests.deploy.manual import PAGES, Manual, commands_of, shell
+from tests.deploy.manual import PAGES, REFERENCE, Manual, commands_of, shell
 from tests.deploy.shipped import ROOT
 from tests.process.recorder import until
 from tests.process.security.secured import Nodes, address, client_at, url_of
@@ -43,7 +43,7 @@ def check_the_size_limits():
         client.put("big", bytes(limit - 20))
         with pytest.raises(OstrakaError) as refusal:
             client.put("big", bytes(limit))
-        [shown] = re.findall(r"etcdserver: request is too large.*", (PAGES / "limits.md").read_text())
+        [shown] = re.findall(r"etcdserver: request is too large.*", (REFERENCE / "limits.md").read_text())
         assert shown in str(refusal.value)
 
         puts = [Put(str(number), "") for number in range(129)]

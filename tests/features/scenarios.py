@@ -166,7 +166,7 @@ def monitoring(at):
 
 
 def caps(at):
-    """[caps on callers](../operate/overload.md#rate-limit-a-client)"""
+    """[caps on callers](../reference/overload.md#rate-limit-a-client)"""
     at.call("Monitoring/Cap", "192.0.2.1", kind="address", name="192.0.2.1", percent=50)
     at.run("cap address 192.0.2.1 off")
 

@@ -15,7 +15,7 @@ from tests.dashboard.browser import Browser
 SEARCH = Path(__file__).parents[2] / "build/site/search.html"
 LINKS = "[...document.querySelectorAll('ul.search > li > a')].map((link) => link.getAttribute('href'))"
 ANSWERS = {
-    "What is the maximum value size?": "operate/limits.html#maximum-size",
+    "What is the maximum value size?": "reference/limits.html#maximum-size",
     "How do I add a node to my cluster?": "operate/cluster.html#add-a-member",
     "lost quorum": "operate/cluster.html#recover",
     "How much RAM do I need?": "operate/production.html#hardware",

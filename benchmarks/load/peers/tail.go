@@ -1,4 +1,4 @@
-// The run tail: the longest waits at a fixed rate of puts. docs/operate/pauses.md has the figures.
+// The run tail: the longest waits at a fixed rate of puts. docs/reference/pauses.md has the figures.
 
 package peers
 

@@ -284,7 +284,3 @@ class DirectoryInUse(StorageError):
 
 class ConfigurationError(OstrakaError):
     """A flag, a variable or a configuration file is wrong. The message names it, and the next step."""
-
-
-# The reference of 0.12.0 shows this second name.
-Refilling = RecoveringLog

@@ -130,7 +130,3 @@ def to_sign(request: Request) -> bytes:
 def claim_of(request: Request) -> tuple[bytes, bytes, bytes]:
     """The claim that a signed request makes: the client's key, the signed bytes and the signature."""
     return request.signature[:KEY_BYTES], to_sign(request), request.signature[KEY_BYTES:]
-
-
-# The reference of 0.12.0 shows this second name.
-how_many = request_count

@@ -33,6 +33,7 @@ HASHES = {
     "c8dc3da9": ("1ef17d0821ebf42d", "de861c44cba41745", "dceeec32b04d3855"),
     "a704be6d": ("fde4de3162f3bcbc", "ca84d75105f88330", "e08816197fc50d69"),
     "c2ca2f89": ("088c123d02cd0bd7", "dcf1b9ca1dc94394", "d596cfcd3b737910"),
+    "48eb331e": ("7dec44fc86e2717d", "6ee501fead59189e", "d2da9e301dff4706"),
     "sqlite_format_1": ("c111dd66ff91c572", "41a9de74bcc5a50e", "ea7fa881324ebef5"),
 }
 ARCHIVES = [

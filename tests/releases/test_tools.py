@@ -48,13 +48,11 @@ def value(endpoint, key, keyspace=""):
         return client.get(key).value
 
 
-def test_the_last_release_is_saved_restored_and_mirrored(start, capsys):
+def test_the_last_release_is_saved_restored_and_mirrored(start):
     source, restored, mirror = [start(name, RELEASES[-1]) for name in ("source", "restored", "mirror")]
     fill_and_save(source)
     assert run("backup restore saved", restored) == run("keyspace restore copy saved.db", restored) == 0
-    assert run(f"mirror switch --from {source} --max-pause 60", mirror) == 1
-    assert "may serve stale reads" in capsys.readouterr().err and value(source, "a") == b"1"
-    assert run(f"mirror switch --from {source} --max-pause 60 --force", mirror) == 0
+    assert run(f"mirror switch --from {source} --max-pause 60", mirror) == 0
     assert run(f"mirror finish --from {source}", mirror) == 0
     for endpoint in (restored, mirror):
         assert (value(endpoint, "a"), value(endpoint, "b", "orders")) == (b"1", b"2")
@@ -62,7 +60,7 @@ def test_the_last_release_is_saved_restored_and_mirrored(start, capsys):
 
 
 def test_an_older_cluster_is_saved_but_neither_restored_into_nor_mirrored(start, capsys):
-    old, new = start("old", "a704be6d"), start("new")
+    old, new = start("old", "c2ca2f89"), start("new")
     fill_and_save(old)
     for command, endpoint in [
         (f"mirror follow --from {old}", new),

@@ -1,4 +1,4 @@
-"""The losses of a switch: data that stays in the source, requests that only the source accepts, stale reads, leaks.
+"""The losses of a switch: data that stays in the source, requests that only the source accepts, and leaks.
 
 Evidence: tests/mirror/test_losses.py.
 """
@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.database.features import Feature
 from ostraka.errors import Refused
 from ostraka.mirror.copier import EXPOSED_USERS, Copier
 
@@ -45,11 +44,6 @@ class Losses:
             self._copier.report(
                 f"warning: only the source accepts requests of over {self._max_request_bytes} bytes: if clients send "
                 "any, raise the mirror's --max-request-bytes"
-            )
-        if not await source.is_etcd() and not Feature.FENCED_READS.is_in((await source.read_status()).command_version):
-            self._found_at_start.append(
-                f"the source has a command version below {Feature.FENCED_READS.version}, so it may serve stale reads "
-                "until `ostraka mirror finish`: upgrade all its nodes"
             )
         if await self._copier.exposes_users():
             self._found_at_start.append(f"{EXPOSED_USERS}: upgrade it, or let only trusted clients reach it")

@@ -1,6 +1,5 @@
-"""Programs of two releases insert and delete rows, while a third one builds and drops an index."""
+"""Two programs insert and delete rows, while a third one builds and drops an index."""
 
-import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -13,33 +12,25 @@ from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
 from tests.client.both_keyspaces import keyspace as keyspace
 from tests.client.collections import writer
-from tests.releases import check_out, needs_history
 from tests.seeds import IS_SOAK
 from tests.simulation.programs.transaction_programs import check_indexes
 
-pytestmark = [pytest.mark.slow, needs_history, *ON_OSTRAKA]
+pytestmark = [pytest.mark.slow, *ON_OSTRAKA]
 
-RELEASE = "c815cd89"  # The last one in which each insert reads first.
 ROUNDS = 3
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """The environment of a program that uses the release's client."""
-    return {**os.environ, "PYTHONPATH": str(check_out(RELEASE, tmp_path_factory.mktemp("release"), "src") / "src")}
-
-
 @pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
-def test_rows_and_indexes_agree_at_each_revision(client, endpoint, keyspace, released, seed):
+def test_rows_and_indexes_agree_at_each_revision(client, endpoint, keyspace, seed):
     users = client.collection("orders", writer.User, key="id", indexes=["city"], values="exact")
     with client.watch(prefix="orders/") as events:
         with ExitStack() as running:
             programs = []
-            for number, environment in enumerate((released, None)):
+            for number in range(2):
                 command = [sys.executable, writer.__file__, endpoint, keyspace, f"{seed} {number}"]
                 pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-                programs.append(running.enter_context(subprocess.Popen(command, env=environment, text=True, **pipes)))
-            assert [each.stdout.readline().split()[-1] for each in programs] == ["False", "True"]
+                programs.append(running.enter_context(subprocess.Popen(command, text=True, **pipes)))
+            assert [program.stdout.readline() for program in programs] == ["started\n"] * 2
             for step in ROUNDS * [users.build_indexes, lambda: users.drop_index("city")]:
                 with users.watch() as changes:
                     for _ in range(10):

@@ -1,4 +1,4 @@
-"""A program that inserts and deletes rows until its input ends. It also runs with the client of an earlier release.
+"""A program that inserts and deletes rows until its input ends.
 
 python writer.py ENDPOINT KEYSPACE SEED
 """
@@ -28,7 +28,7 @@ def write(users, rng):
     if action == "insert":
         with suppress(AlreadyExists):
             users.insert(User(number, str(rng.randrange(2)), str(rng.randrange(2 * IDS))))
-    elif action == "delete_many" and hasattr(users, action):
+    elif action == "delete_many":
         users.delete_many(index="email", start=str(number), end=f"{number}5")
     else:
         users.delete(number)
@@ -39,7 +39,7 @@ def main(endpoint, keyspace, seed):
     with Client(endpoint, keyspace=keyspace) as client:
         users = client.collection("orders", User, key="id", indexes=[unique("email")], values="exact")
         write(users, rng)
-        print("has delete_many:", hasattr(users, "delete_many"), flush=True)
+        print("started", flush=True)
         while not select.select([sys.stdin], [], [], 0)[0]:
             write(users, rng)
 

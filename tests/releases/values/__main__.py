@@ -18,7 +18,6 @@ from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from tests.releases import LAST, ROOT, check_out, since
 from tests.releases.values import programs
-from tests.releases.values.traits import STAYS_AS_STORED
 
 RELEASES = since("77ad1288")
 
@@ -50,7 +49,7 @@ def main(count=1000):
     return f"{len(faults)} programs and rows break a promise." if faults else 0
 
 
-def compare_programs(title, before, present, allowed=("the same", "stopped", "changed as the changelog says")):
+def compare_programs(title, before, present, allowed=("the same", "stopped")):
     """Print how the programs have changed since the last release, and yield the changes that are not allowed."""
     counts = Counter()
     for seed, steps in enumerate(zip(before, present, strict=True)):
@@ -62,22 +61,19 @@ def compare_programs(title, before, present, allowed=("the same", "stopped", "ch
 
 def change_of(before, present):
     """The worst that has happened to one program until its first error."""
-    change = "the same"
     for old, new in zip(before, present, strict=True):
         if "refusal" in new:
             if not new["is_unchanged"]:
                 return "a refused put has changed the row"
             if not new["has_reason"]:
                 return "a correct object was refused"
-            return change if "refusal" in old or change != "the same" else "stopped"
+            return "the same" if "refusal" in old else "stopped"
         if "refusal" in old:
             return "an error has gone"
         names = {name for name, value in old["fields"].items() if new["fields"][name] != value}
-        if faults := names - STAYS_AS_STORED | set(new["missed"]):
+        if faults := names | set(new["missed"]):
             return f"changed silently: {sorted(faults)}"
-        if names:
-            change = "changed as the changelog says"
-    return change
+    return "the same"
 
 
 def check_rows(client, writer, own_reads):

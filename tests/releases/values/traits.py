@@ -61,7 +61,7 @@ def validated(name, annotation, first, assigned, result, hook=""):
     return Trait({name: (annotation, first)}, (change,), hook, indexed=name, is_for_models=not hook)
 
 
-# A field that is computed from the clock stays as it was stored. The changelog has the upgrade step.
+# A field that is computed from the clock stays as it was stored.
 STAYS_AS_STORED = {"is_odd"}
 
 TRAITS = (

@@ -10,15 +10,10 @@
 
 from random import Random
 
-from packaging.version import Version
-
-import ostraka
-
 from .bootstrap import Bootstrap
 from .pbft import PbftLife
 from .raft import RaftLife
 
-HAS_AUDIT_LOG = Version(ostraka.__version__) >= Version("0.9.0")  # With --release, the code may be older.
 LIVES = {"raft": RaftLife, "multipaxos": RaftLife, "pbft": PbftLife}  # By engine.
 
 
@@ -28,6 +23,6 @@ def run_life(cluster, seed, bootstrap=None):
     engine = random.choice(["raft", "raft", "multipaxos", "pbft"])
     bootstrap = bootstrap or Bootstrap.draw(Random(f"bootstrap {seed}"), LIVES[engine].size)
     life = LIVES[engine](cluster, engine, random, bootstrap)
-    if HAS_AUDIT_LOG and seed % 3:  # The other seeds keep the default.
+    if seed % 3:  # The other seeds keep the default.
         life.use_audit_logs()
     life.run()

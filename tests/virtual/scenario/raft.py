@@ -6,9 +6,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
-from packaging.version import Version
-
-import ostraka
 from ostraka.admin import Catalog
 from ostraka.errors import OstrakaError
 from tests.virtual.cluster import TIMEOUT, until
@@ -17,13 +14,11 @@ from .applications import PREFIX, SPLIT, key_of
 from .bootstrap import BUCKET, NAME, call_concurrently
 from .life import Life, passes_readyz
 
-HAS_RETENTION = Version(ostraka.__version__) >= Version("0.8.0")  # With --release, the code may be older.
-YES_TO_RESTORE = ["--yes"] if Version(ostraka.__version__) > Version("0.12.0") else []
 FLAGS_OF_INIT = (
     "--auto-join",
     "--await-restore",
     "--backup-incremental",
-    *(["--backup-retention=7d"] if HAS_RETENTION else []),
+    "--backup-retention=7d",
     "--auto-compaction-retention=auto",
 )
 DEFAULT_BACKUP_INTERVAL = 60  # Seconds.
@@ -183,7 +178,7 @@ class RaftLife(Life):
 
     def restore_newest(self):
         self.start_in_any_order()
-        self.cluster.run("backup", "restore", "--newest", *YES_TO_RESTORE)
+        self.cluster.run("backup", "restore", "--newest", "--yes")
 
     def restore_elsewhere(self):
         """A script starts new machines and the restore at the same time."""
@@ -193,7 +188,7 @@ class RaftLife(Life):
         if self.has_data_node:
             self.add_data_node()
         words, output = (
-            ["backup", "restore", self.backups, *YES_TO_RESTORE],
+            ["backup", "restore", self.backups, "--yes"],
             self.cluster.directory / f"restore-{self.cluster.nodes[0]}.log",
         )
         command = self.cluster.spawn(words, output)

@@ -17,7 +17,7 @@ COMMAND_VERSION: Final = VERSION_18
 the rules of its version. It rises once all members know the next one. (docs/decisions/0012-versions-side-by-side.md)
 """
 
-MIN_COMMAND_VERSION: Final = VERSION_17
+MIN_COMMAND_VERSION: Final = VERSION_18
 """The command version of the last release. The tools use all its features without asking."""
 
 RELEASED_VERSIONS: Final = (

@@ -21,12 +21,7 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False):
     forgotten: Timestamp = 0  # Outcomes of transactions that began earlier are forgotten.
     permissions: int = 0  # The oldest version of users and roles at which permissions may be checked.
     is_finished: bool = False  # True if a mirror has replaced the keyspace: see `FINISHED_FENCE`.
-    is_fenced: bool = False  # True if it has any fence. A replica before command version 18 does not tell.
-
-    @property
-    def is_stopped(self) -> bool:
-        """True if a switch has stopped the keyspace, so that its mirror may have newer keys."""
-        return self.is_fenced or self.is_finished
+    is_fenced: bool = False  # True if a switch has stopped the keyspace, so that its mirror may have newer keys.
 
 
 class KnownSnapshot(Snapshot, frozen=True):

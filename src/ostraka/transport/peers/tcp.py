@@ -71,7 +71,7 @@ class TcpNetwork:
         self.with_tls: Collection[socket.socket] = ()  # The sockets that use TLS.
         self.also_plain: Collection[socket.socket] = ()  # The TLS sockets that also accept callers without TLS.
         self.loop: Final = loop
-        self.hello = msgspec.structs.replace(hello, redials=True)
+        self.hello = hello
         self.disk_conflict: Callable[[NodeId, int], str] = lambda node, disk: ""
         self.gate: Gate | None = None  # None before this node has a state.
         self.was_removed: Callable[[NodeId], bool] = lambda member: False

@@ -169,7 +169,7 @@ class ShardedKV(KeyspaceKV):
 
         Permissions are checked only now, since the snapshot tells if this node's users and roles are new enough.
         """
-        if snapshot is None or snapshot.is_stopped or snapshot.permissions > self._access.state.version:
+        if snapshot is None or snapshot.is_fenced or snapshot.permissions > self._access.state.version:
             return {_NO_GROUP: points}
         ranges, newest, access = snapshot.ranges, snapshot.timestamp, self._access
         by_owner: dict[GroupId, _Points] = {}
@@ -227,7 +227,7 @@ class ShardedKV(KeyspaceKV):
 def unless_stopped(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[Any]:
     """Refuse a read of a stopped source. Only the read's snapshot tells a node without the ledger about that."""
     result = yield from reading
-    is_stopped = rpc.sharded.ledger.last_snapshot().is_stopped
+    is_stopped = rpc.sharded.ledger.last_snapshot().is_fenced
     return SWITCHED if is_stopped and reads_current(rpc.call.head, query) else result
 
 

@@ -65,7 +65,7 @@ def mended(is_refused: bool) -> int:
 @pytest.fixture(scope="module")
 def modules() -> set[str]:
     """The modules to compile, as paths within the package."""
-    return {line for line in (ROOT / "compiled_modules.txt").read_text().splitlines() if not line.startswith("#")}
+    return {line for line in (ROOT / "tools/compiled_modules.txt").read_text().splitlines() if not line.startswith("#")}
 
 
 @pytest.fixture(scope="module")
@@ -155,7 +155,7 @@ def test_each_module_that_extends_a_compiled_class_is_compiled(modules: set[str]
         for each in vars(import_module(module.name)).values():
             if isinstance(each, type) and each.__module__ == module.name:
                 bases = [base.__qualname__ for base in each.__mro__ if base.__module__ in compiled]
-                assert not bases, f"{each} extends {bases[0]}: add its module to compiled_modules.txt"
+                assert not bases, f"{each} extends {bases[0]}: add its module to tools/compiled_modules.txt"
 
 
 @pytest.mark.skipif(Path(sys.prefix) != COMPILED, reason="reads the C files that `make compiled` has left")

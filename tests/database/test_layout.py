@@ -185,5 +185,5 @@ def test_the_store_knows_the_declared_prefixes():
 
 def test_the_layouts_are_compiled():
     """Otherwise, compiled code would look up a prefix by its name at each use."""
-    compiled = {f"src/ostraka/{name}" for name in (ROOT / "compiled_modules.txt").read_text().splitlines()}
+    compiled = {f"src/ostraka/{name}" for name in (ROOT / "tools/compiled_modules.txt").read_text().splitlines()}
     assert set(FILES.values()) <= compiled

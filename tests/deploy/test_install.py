@@ -19,8 +19,9 @@ ROOT = Path(__file__).parent.parent.parent
 def commit_source(repository: Path) -> None:
     """Make a repository of the source, which may have come without one."""
     shutil.copytree(ROOT / "src", repository / "src", ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
-    for name in (".gitignore", "LICENSE", "README.md", "hatch_build.py", "pyproject.toml"):
-        shutil.copy(ROOT / name, repository)
+    (repository / "tools").mkdir()
+    for name in (".gitignore", "LICENSE", "README.md", "tools/hatch_build.py", "pyproject.toml"):
+        shutil.copy(ROOT / name, repository / name)
     git = ["git", "-c", "user.name=Test", "-c", "user.email=test@example.org"]
     environment = {"PATH": os.environ["PATH"]}  # Without the user's settings, such as signed commits.
     for words in (["init"], ["add", "."], ["commit", "--message", "Begin"]):

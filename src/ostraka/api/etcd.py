@@ -1,7 +1,7 @@
 """etcd's message classes by name: `etcd.PutRequest`, `etcd.KeyValue`, `etcd.LockRequest` and so on.
 
 A class is created at its first use, which also loads protobuf. So a client is imported quickly. Names are unique across
-the protobuf packages. mypy gets their fields from the plugin `mypy_messages.py`.
+the protobuf packages. mypy gets their fields from the plugin `tools/mypy_messages.py`.
 """
 
 from __future__ import annotations

@@ -17,8 +17,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from mypy.options import Options
 from mypy.plugin import Plugin, ReportConfigContext
 
-API = Path(__file__).parent / "src/ostraka/api"
-STUB = Path(__file__).parent / "build/messages.pyi"
+API = Path(__file__).parents[1] / "src/ostraka/api"
+STUB = Path(__file__).parents[1] / "build/messages.pyi"
 
 SCALARS = {FieldDescriptor.TYPE_BOOL: "bool", FieldDescriptor.TYPE_BYTES: "bytes", FieldDescriptor.TYPE_STRING: "str"}
 """The types of fields that are neither messages nor integers."""

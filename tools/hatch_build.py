@@ -78,7 +78,7 @@ class Compiled(BuildHookInterface):
                 self.parallel = True  # Also build the small libraries in parallel.
                 super().build_extensions()
 
-        listed = Path(self.root, "compiled_modules.txt").read_text().splitlines()
+        listed = Path(self.root, "tools", "compiled_modules.txt").read_text().splitlines()
         place = Path(self.root, "build", "mypyc")
         shutil.rmtree(place, ignore_errors=True)
         shutil.copytree(Path(self.root, "src"), place, ignore=shutil.ignore_patterns(*NOT_NEEDED))

@@ -227,10 +227,10 @@ async def test_a_configuration_survives_an_outage_right_after_its_first_read(end
     async with AsyncClient([endpoint]) as client:
         for_stream, errors = client._calls.for_stream, [Unavailable("there is an outage"), Overloaded("too many")]
 
-        async def fail_first(deadline):
+        async def fail_first(*arguments):
             if errors:
                 raise errors.pop()
-            return await for_stream(deadline)
+            return await for_stream(*arguments)
 
         monkeypatch.setattr(client._calls, "for_stream", fail_first)
         async with AsyncConfiguration(client, "app/") as settings:

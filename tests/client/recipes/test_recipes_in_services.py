@@ -64,7 +64,7 @@ def test_a_dropped_copy_ends_its_watch(member):
 
 
 async def test_a_copy_whose_updates_are_refused_gives_no_old_values(endpoint, monkeypatch):
-    async def refuse(deadline):
+    async def refuse(*arguments):
         raise PermissionDenied("the role is gone")
 
     async with AsyncClient([endpoint]) as client:

@@ -113,14 +113,13 @@ class OutlierDetector:
         self._check_soon()
         return attempt
 
-    def suspect_sole(self, token: Metadata) -> None:
-        """Treat a refused stream as a failed call, if the next attempt would use the same connection."""
-        if (sole := self._endpoints.sole) is not None:
-            now = asyncio.get_running_loop().time()
-            self._token = token
-            self._unserved_since = min(self._unserved_since, now)
-            sole.avoid(now)
-            self._check_soon()
+    def report_failed_stream(self, endpoint: Endpoint, token: Metadata) -> None:
+        """Treat a failed stream as a failed call: avoid its endpoint, and start a round if one is due."""
+        now = asyncio.get_running_loop().time()
+        self._token = token
+        self._unserved_since = min(self._unserved_since, now)
+        endpoint.report_failure(now)
+        self._check_soon()
 
     def _check_soon(self) -> None:
         if self._timer is None:

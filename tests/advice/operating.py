@@ -98,7 +98,7 @@ class Operator:
 
     def do(self, command, code=0):
         """Run a command as the administrator, and return its output."""
-        is_offline = command.startswith((*OFFLINE, "backup list", "backup retire"))
+        is_offline = command.startswith((*OFFLINE, "backup retire"))
         login = [] if is_offline else [f"--config={self.directory}/admin/client.yaml"]
         return self.cluster.run(*shlex.split(command), *login, code=code)
 

@@ -62,11 +62,11 @@ def test_a_lost_quorum_is_recovered(operator):
         each.lose_disk()
     assert operator.advice("leader", "no quorum") == ["recover"]
     first.stop()
-    [(_, data, aside)] = [each.split() for each in commands_of(PAGES / "cluster.md") if each.startswith("mv ")]
+    [(_, data, aside)] = [each.split() for each in commands_of(PAGES / "recovery.md") if each.startswith("mv ")]
     Path(data).rename(aside)
-    printed = operator.follow("recover cluster/n1/old --data-dir cluster/n1/data --save-keyspaces saved")
+    printed = operator.follow("recover cluster/n1/old --data-dir cluster/n1/data --save-keyspaces saved", "recovery")
     operator.start("n1", OFTEN)
-    assert "n2" not in operator.follow("members")
+    assert "n2" not in operator.follow("members", "recovery")
     for host in ("db2.example.com", "db3.example.com"):
         operator.add_member(host)
     for command in re.findall(r"ostraka ((?:keyspace|bucket) .*)", printed):
@@ -99,7 +99,7 @@ def test_all_disks_are_restored_onto_members_and_data_nodes(operator, is_newest)
     assert all(each.is_running for each in data_nodes)
     data_nodes[1].pause()  # It joins much later than the restore could begin.
     threading.Timer(15, data_nodes[1].resume).start()
-    report = operator.follow(newest) if is_newest else operator.do(f"backup restore {manifest}")
+    report = operator.follow(newest, "recovery") if is_newest else operator.do(f"backup restore {manifest}")
     assert "room for" not in report and "get all data" not in report
     with operator.client() as client:
         groups = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).groups
@@ -110,7 +110,7 @@ def test_all_disks_are_restored_onto_members_and_data_nodes(operator, is_newest)
 @long_search
 def test_a_restore_does_without_data_nodes_that_come_too_late(operator):
     lose_all_disks(operator)
-    assert "only 0 of 2 data nodes" in operator.follow("backup restore --newest")
+    assert "only 0 of 2 data nodes" in operator.follow("backup restore --newest", "recovery")
     check_data(operator.do)
     for name in ("d1", "d2"):
         operator.start(name)
@@ -124,7 +124,7 @@ def test_a_reset_cluster_begins_empty_and_its_backups_stay(operator):
     node.lose_disk()
     node.start()
     _, start_empty = operator.advice("waiting", "waits for an operator")
-    operator.follow(start_empty)
+    operator.follow(start_empty, "recovery")
     assert operator.do("get '' --prefix") == ""
     operator.await_backup()
     node.lose_disk()
@@ -140,7 +140,7 @@ def test_an_automatic_restore_is_acknowledged(operator):
     node.lose_disk()
     operator.start("n1", "--auto-restore")
     [acknowledge] = operator.advice("auto_restore")
-    operator.follow(acknowledge)
+    operator.follow(acknowledge, "restores")
     operator.check()
 
 
@@ -168,7 +168,7 @@ def test_data_that_a_member_cannot_hold_is_restored(operator, data_nodes):
     for name in ("d1", "d2"):
         operator.launch(name)
     if data_nodes == "in time":
-        operator.follow("backup restore --newest")
+        operator.follow("backup restore --newest", "recovery")
     with operator.client() as client:
         until(lambda: client.get("apple"))
     check_data(operator.do)

@@ -1,4 +1,4 @@
-"""The four promises of docs/operate/disks.md, over the whole range of volumes and histories.
+"""The four promises of docs/reference/backups.md, over the whole range of volumes and histories.
 
 Saves, chains, deletions, the count of midnights and the texts of findings are the product's. The volume and the
 member's use of it are a model, so that two weeks are cheap. tests/clusters/test_shared_space.py has whole members.

@@ -18,9 +18,19 @@ REFERENCE = PAGES.with_name("reference")
 # The guides, and the pages of the reference that have commands for operators. Tests name a page by its stem.
 OPERATING_PAGES = {page.stem: page for page in sorted(PAGES.glob("*.md"))} | {
     name: REFERENCE / f"{name}.md"
-    for name in ("audit-log", "data-nodes", "overload", "performance", "signing", "sites", "snapshots")
+    for name in (
+        "audit-log",
+        "backups",
+        "data-nodes",
+        "overload",
+        "performance",
+        "restores",
+        "signing",
+        "sites",
+        "snapshots",
+    )
 }
-OFFLINE = ("init", "backup verify", "snapshot status", "snapshot restore", "recover")
+OFFLINE = ("init", "backup list", "backup verify", "snapshot status", "snapshot restore", "recover")
 
 
 def commands_of(page):

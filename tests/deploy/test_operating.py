@@ -52,14 +52,14 @@ LONG = (
     r"cluster: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
 )
 ELSEWHERE = (
-    r"backup: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
-    r"backup: (backup (restore|verify) \S+json|bucket restore) ",  # tests/backup/test_newest_data.py
+    r"backups: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
+    r"restores: (backup (restore|verify) \S+json|bucket restore) ",  # tests/backup/test_newest_data.py
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"audit-log: ",  # tests/server/audit/test_manual.py
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
-    r"cluster: backup (restore --newest|start-empty)$",  # tests/clusters/test_empty_nodes.py
-    r"cluster: (init --add-member|member|move-leader|node drain|mv|recover)",  # tests/advice/procedures.toml
+    r"recovery: (mv|recover cluster/|backup restore --newest$)",  # tests/advice/procedures.toml
+    r"cluster: (init --add-member|member|move-leader|node drain)",  # tests/advice/procedures.toml
     r"recovery: recover default.ostraka ",  # tests/backup/test_salvage.py
     r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
@@ -139,6 +139,7 @@ def test_the_commands_of_the_manual_work_on_the_defaults_of_init(tmp_path, monke
             point_at("standby/n1")
             order()
             restore(manual)
+            free_space(manual)
             point_at("restored/n1")
             order()
         for step in (use_python, recover, restore_snapshot, use_etcdutl, move_from_etcd_and_back, secure_by_hand):
@@ -238,6 +239,12 @@ def undo(manual):
     assert manual.do("get kept --keyspace shop") == "kept\n1\n"
 
 
+def free_space(manual):
+    assert " free" in manual.run("disks: nodes")
+    assert "compacted revision" in manual.run("disks: compaction")
+    assert "is defragmented" in manual.run("disks: defrag")
+
+
 def change_keys(manual):
     manual.run("users: init --rotate-key", ("shop", "ann"))
     manual.run("users: init --finish-rotation", ("shop", "ann"))
@@ -289,12 +296,13 @@ def fail_over(manual):
 def restore(manual):
     manual.run("backup: backup save")
     manual.run("backup: backup verify")
+    assert " whole " in manual.do(manual.text("backup: backup list", ("backups", "backups/monday")))
     manual.nodes.close()
     init(f"{address()} --authority cluster/admin --dir restored")
     cores = manual.text("data-nodes: serve --name a", ("--name a", ""))[len("serve") :] if IS_SOAK else ""
     manual.serve("restored/n1", "backup: serve --backup-dir", ("backups", "scheduled"), also=cores)
     manual.directory = "restored"
-    manual.run("backup: backup restore")  # It waits for the start.
+    manual.run("recovery: backup restore /mnt")  # It waits for the start.
     assert "restore" not in {each["kind"] for each in json.loads(manual.do("doctor -o json", None))["findings"]}
     assert manual.do("get /config/a") == manual.do("get /config/a --keyspace orders") == "/config/a\nfrom etcd\n"
     until(lambda: bool(list(Path("scheduled").glob("*.manifest.json"))), "a scheduled backup is saved")
@@ -328,9 +336,9 @@ def recover(manual):
     copies = [shutil.copytree(f"{node}/data", f"old/{node}", ignore=sockets) for node in (*MEMBERS[:2], "cluster/d1")]
     shutil.rmtree("cluster/n1/data")
     old = "/srv/old/a /srv/old/b", " ".join(copies)
-    manual.run("recovery: recover /srv/old/a /srv/old/b$", old)
+    manual.run("restores: recover /srv/old/a /srv/old/b$", old)
     printed = manual.run(
-        "recovery: recover .* --data-dir", old, ("/srv/new", "cluster/n1/data"), also="--save-keyspaces k"
+        "restores: recover .* --data-dir", old, ("/srv/new", "cluster/n1/data"), also="--save-keyspaces k"
     )
     manual.nodes.start("cluster/n1")
     with root_at("cluster/n1") as client, root_at("cluster/n1", keyspace="orders") as orders:

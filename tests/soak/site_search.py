@@ -17,7 +17,7 @@ LINKS = "[...document.querySelectorAll('ul.search > li > a')].map((link) => link
 ANSWERS = {
     "What is the maximum value size?": "reference/limits.html#maximum-size",
     "How do I add a node to my cluster?": "operate/cluster.html#add-a-member",
-    "lost quorum": "operate/cluster.html#recover",
+    "lost quorum": "operate/recovery.html#recover",
     "How much RAM do I need?": "operate/production.html#hardware",
     "Which ports must be open?": "reference/configuration.html#ports",
     "docker run": "operate/install.html#run-in-docker",

@@ -98,7 +98,7 @@ def _uses_sqlite(path: Path) -> bool:
     if is_rocksdb:
         raise ConfigurationError(
             f"{model} is stored in RocksDB: run this with a Python that has rocksdict. To move a working database, run "
-            "`ostraka backup save` there and `ostraka backup restore` here (docs/operate/backup.md); nothing was "
+            "`ostraka backup save` there and `ostraka backup restore` here (docs/reference/restores.md); nothing was "
             "changed"
         )
     if sysconfig.get_config_var("Py_GIL_DISABLED"):

@@ -118,7 +118,8 @@ def test_a_mixed_cluster_exchanges_snapshots_and_backups(most, other, tmp_path):
 
 
 def conversion_steps():
-    section = (ROOT / "docs/operate/backup.md").read_text().partition("## Convert a directory")[2].partition("\n## ")[0]
+    page = (ROOT / "docs/reference/restores.md").read_text()
+    section = page.partition("## Convert a directory")[2].partition("\n## ")[0]
     return re.findall(r"[Rr]un `(.*?)`", section)
 
 

@@ -1,4 +1,4 @@
-"""All members, or most, start without their data. (docs/operate/cluster.md)"""
+"""All members, or most, start without their data. (docs/operate/recovery.md)"""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The operator's steps with PBFT: those of docs/reference/signing.md and recovery.md."""
+"""The operator's steps with PBFT: those of docs/reference/signing.md and restores.md."""
 
 import re
 

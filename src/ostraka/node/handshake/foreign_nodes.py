@@ -34,7 +34,7 @@ STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
 MAX_NAMED: Final = 8  # Maximum number of names in a message.
 
 _ORPHANED_KEY: Final = b"orphaned"  # A row among the descriptors, so that a restart does not end the suspension.
-_SAVE: Final = "`ostraka recover --save-keyspaces` (docs/operate/troubleshooting.md)"
+_SAVE: Final = "`ostraka recover --save-keyspaces` (docs/reference/copied-disks.md)"
 _ORPHANED: Final = Problem(
     "the members have another lineage than this node, since they were restored, recovered or started empty",
     f"give the members their latest data directories, or stop this node, and save its data with {_SAVE}",
@@ -172,7 +172,7 @@ def _replaced(names: Iterable[str]) -> Problem:
     return Problem(
         f"this member has begun another lineage at the place of a member of a running cluster, led by {_listed(names)}",
         "stop it, and give it back its data directory; if that is lost, remove the member there, and add it again with "
-        "a new directory (docs/operate/troubleshooting.md)",
+        "a new directory (docs/reference/copied-disks.md)",
         outage=True,
     )
 

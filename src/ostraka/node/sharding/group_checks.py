@@ -31,7 +31,7 @@ RETRY_PAUSE: Final[Duration] = 250 * MILLISECOND
 
 WAY_OUT: Final = (
     "stop the nodes, and give them their newest disks again; if those are lost, save the keyspace with "
-    "`ostraka recover --save-keyspaces`, delete it with --force, and restore it (see docs/operate/recovery.md)"
+    "`ostraka recover --save-keyspaces`, delete it with --force, and restore it (see docs/reference/copied-disks.md)"
 )
 
 Run = Callable[[Work[Tear | None], Callable[[Tear | None, OstrakaError | None], None]], None]

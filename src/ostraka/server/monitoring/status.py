@@ -145,8 +145,8 @@ def _automatic_restore(member: Member) -> Iterator[Finding]:
     chosen, mirror = member.query(ReadChoice()), member.query(ReadMirror())
     if chosen is not None and mirror is not None and is_unacknowledged(chosen, mirror):
         advice = (
-            "if the old volumes still exist, stop the applications, and see docs/operate/cluster.md; to accept the "
-            "loss, run `ostraka backup acknowledge`"
+            "if the old volumes still exist, stop the applications, and see docs/reference/restores.md; to accept "
+            "the loss, run `ostraka backup acknowledge`"
         )
         yield Finding("auto_restore", f"--auto-restore has restored {printable(chosen.description)}", advice)
 

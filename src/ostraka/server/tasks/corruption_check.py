@@ -43,7 +43,7 @@ INITIAL_CHECK_INTERVAL: Final[Duration] = SECOND // 50
 PERMIT_TIMEOUT: Final[Duration] = 600 * SECOND
 """The time for which a node with a wrong replica waits for other nodes' repairs. Then it raises the alarm."""
 
-_ADVICE: Final = "writes are refused until `ostraka alarm disarm`: see docs/operate/disks.md"
+_ADVICE: Final = "writes are refused until `ostraka alarm disarm`: see docs/reference/damaged-data.md"
 
 log = logging.getLogger("ostraka.server")
 

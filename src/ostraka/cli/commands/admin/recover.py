@@ -198,7 +198,7 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
         _write(options.save, backup(alike[0].state), "another file for --save")
         print(
             f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member "
-            "(docs/operate/recovery.md)."
+            "(docs/reference/restores.md)."
         )
     return DONE
 

@@ -139,7 +139,7 @@ def lines():
         yield f"{SETTINGS[name].feature.version} keyspace setting {position}: {text}"
     for kind in get_args(sharded_commands.AnyCommand):
         yield f"- sharded command {types.describe(kind)}"
-    for number, query in enumerate(remote_steps.QUERIES):
+    for query, number in remote_steps.QUERY_NUMBERS.items():
         answer = types.describe(remote_steps.RESULT_DECODERS[number].__self__.type, f"the answer to {name_of(query)}")
         yield f"- sharded query {number}: {types.describe(query)} -> {answer}"
     for kind in encoded_structs():

@@ -15,7 +15,7 @@ from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId
 from ostraka.model.machine import Query
 from ostraka.sharding import commands as c
 
-QUERIES: Final[tuple[type[Query[object]], ...]] = (
+QUERIES: Final[tuple[type[Query[object]] | None, ...]] = (
     c.ReadOutcomes,
     c.ReadRequest,
     c.ReadAt,
@@ -28,8 +28,8 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.HasLocks,
     c.IsNewest,
     c.Prepare,
-    c.Execute,
-    c.ExecuteWithinLimits,
+    None,
+    None,
     c.ReadLeases,
     c.ReadDueLeases,
     c.ReadLeaseKeys,
@@ -48,7 +48,7 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.ListKeys,
     c.ReadTtlLeases,
 )
-"""Each query that `RunQuery` may carry, except `ReadClock`. Its position here is its number."""
+"""Each query that `RunQuery` may carry, except `ReadClock`. Its position here is its number. None: no longer used."""
 
 
 def _result_type(query: Any) -> Any:
@@ -56,9 +56,13 @@ def _result_type(query: Any) -> Any:
     return next(get_args(base)[0] for base in query.__orig_bases__ if get_origin(base) is Query)
 
 
-QUERY_NUMBERS: Final = {query: number for number, query in enumerate(QUERIES)}
-QUERY_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(query).decode for query in QUERIES]
-RESULT_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(_result_type(query)).decode for query in QUERIES]
+QUERY_NUMBERS: Final = {query: number for number, query in enumerate(QUERIES) if query is not None}
+QUERY_DECODERS: Final[dict[int, Any]] = {
+    number: msgspec.msgpack.Decoder(query).decode for query, number in QUERY_NUMBERS.items()
+}
+RESULT_DECODERS: Final[dict[int, Any]] = {
+    number: msgspec.msgpack.Decoder(_result_type(query)).decode for query, number in QUERY_NUMBERS.items()
+}
 
 
 class Action(IntEnum):

@@ -24,7 +24,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
-from ostraka.sharding.remote_steps import QUERIES, Action, decode_result
+from ostraka.sharding.remote_steps import QUERY_NUMBERS, Action, decode_result
 from ostraka.sharding.reservations import wait_in_order
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Propose, Released, RunQuery
@@ -347,7 +347,7 @@ def test_each_query_that_the_source_asks_can_travel():
             calls = [each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Call)]
             queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("RunQuery", "ask")]
             asked |= {ast.unparse(each.func) for each in queries if isinstance(each, ast.Call)}
-    assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in QUERIES}
+    assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in QUERY_NUMBERS}
 
 
 def test_keys_on_the_disk_are_loaded_together_before_another_node_gets_them(cluster):

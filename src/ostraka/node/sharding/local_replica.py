@@ -191,7 +191,7 @@ class LocalReplica:
         try:
             step = decode_step(request)
             query = QUERY_DECODERS[step.query](step.body) if step.action is Action.ASK else None
-        except (DecodeError, IndexError):  # The caller may have a newer version.
+        except (DecodeError, KeyError):  # The caller may have another version.
             respond(lambda: NO_REPLICA)
             return
         self._carry_out(step, query, respond, self._host.clock.now(), None)

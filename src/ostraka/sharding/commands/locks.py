@@ -5,13 +5,12 @@ from __future__ import annotations
 from ostraka.database.commands import (
     Command,
     DeleteRange,
-    Failure,
     Put,
     Txn,
 )
 from ostraka.model.machine import Query
 from ostraka.sharding.commands.base import Age, BatchPart, DeletedRange, KeyRange, Part, Timestamp, TxnId, Write
-from ostraka.sharding.commands.replies import BatchLocked, Busy, Changed, GroupOutcome, NotMine, Tried
+from ostraka.sharding.commands.replies import BatchLocked, Busy, Changed, GroupOutcome, NotMine
 
 
 class Prepare(Command, Query[Busy | Changed | NotMine | None], frozen=True, tag=20):
@@ -63,14 +62,11 @@ class LockBatch(Command, Query[BatchLocked], frozen=True, tag=102):
     parts: tuple[BatchPart, ...]  # In the order of their positions.
 
 
-class Execute(Command, Query[Tried | Failure], frozen=True, tag=21):
+class Execute(Command, frozen=True, tag=21):
     """Execute a put, a deletion or an etcd transaction on the newest versions, and keep its writes as intents.
 
     All keys that it reads and writes are locked. The checks are those of `Prepare`, without the one for changes. Reply:
     `Executed`, or as for `Prepare`. A command that fails locks nothing, and its reply is the `Failure`.
-
-    As a query, it is executed on the local versions without any locks or intents. Answer: `Tried`, or
-    a `Failure`, also if it exceeds a limit.
     """
 
     txn: TxnId

@@ -111,7 +111,7 @@ class BatchPrepared(Reply, frozen=True, tag=70):
 class Executed(Reply, frozen=True, tag=61):
     """The result of an `Execute`, with `UNDECIDED_REVISION` in place of the revision of its changes.
 
-    All replicas build and store it. So a large one is `OMITTED`, and the coordinator asks its own replica for it.
+    All replicas build and store it. So a large one is `OMITTED`.
     """
 
     index: Index
@@ -119,13 +119,6 @@ class Executed(Reply, frozen=True, tag=61):
 
 
 OMITTED: Final = TxnDone(0, False, ())
-
-
-class Tried(Reply, frozen=True, tag=79):
-    """The reply to `Execute` as a query: its result, and the size of that."""
-
-    response: Response
-    size: int
 
 
 class Reserved(Reply, frozen=True, tag=69):

@@ -2,6 +2,8 @@
 
 Stored logs have such commands, and so has an old directory's log until its version rises. Their effects must never
 change.
+
+Evidence: the stored log `earlier_sharded_commands` of tests/releases/logs.
 """
 
 from __future__ import annotations
@@ -44,7 +46,6 @@ from ostraka.sharding.commands import (
     PrepareBatch,
     Timestamp,
     TooManyKeys,
-    Tried,
     TxnId,
     Write,
 )
@@ -103,12 +104,6 @@ class EarlierCommands:
         # The entry's limits for results: for `Execute` at False, and for `ExecuteWithinLimits` at True.
         self._budgets: dict[bool, ResultBudget] = {}
         self._deleted_bytes, self._rows_to_try = 0, deletions.ROWS_PER_ENTRY
-
-    def try_out(self, query: Execute) -> Tried | Failure:
-        """Answer an `Execute` as a query."""
-        budget = ResultBudget()
-        done, _ = execute(Overlay(self._table), as_txn(query.command), query.txn.start, self._state.compacted, budget)
-        return done if isinstance(done, Failure) else Tried(response_to(query.command, done), budget.result_bytes)
 
     def _prepare_batch(self, command: PrepareBatch) -> Reply:
         """Lock the keys of many transactions as those of one. It counts as the oldest, since it waits for no lock."""

@@ -56,7 +56,6 @@ from ostraka.sharding.commands import (
     Drop,
     Enqueue,
     Enqueued,
-    Execute,
     Floor,
     FoundAt,
     FoundBackwards,
@@ -260,8 +259,6 @@ class Shard(GroupMachine):
                 return prepared is not None and not (prepared.deletions or self.would_change(prepared.writes))
             case IsCrowded():
                 return self._resolved.has_at_least(query.limit, query.start)
-            case Execute():
-                return self.earlier.try_out(query)
             case ReadLeaseKeys():
                 return None if self._holdings.refusal(query.ranges, READABLE) else read_lease_keys(self._table, query)
             case HasLocks():

@@ -3,6 +3,7 @@
 import importlib
 import pickle
 import sys
+from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -14,12 +15,14 @@ from tests.database.dict_table import DictTable
 MAX_LITERAL_BYTES = 300  # A longer reply or row is stored as its hash.
 MAX_LITERAL_ROWS = 100  # More rows of one entry are stored as one hash.
 CHECKPOINT_BYTES = 100
+LEDGER, OTHER_GROUP = 2, 3
 
 
 class Setup(msgspec.Struct, frozen=True, array_like=True):
     byzantine: bool = False
     has_objects: bool = False  # True if the replica has a replicated `Shelf`.
     rows: dict[bytes, bytes] = {}  # The table before the first entry.
+    is_sharded: bool = False  # True for the first group of a sharded keyspace: the ledger, with the keys before `m`.
 
 
 class Outcome(msgspec.Struct, array_like=True):
@@ -40,12 +43,27 @@ class Shelf:
         return repr(self.items[0])
 
 
-def make_objects(table, byzantine):
+def moved_module(name, earlier_name):
     try:
-        objects = importlib.import_module("ostraka.embed.replica.objects")
-    except ModuleNotFoundError:  # Its place up to 0.6.0.
-        objects = importlib.import_module("ostraka.embed.objects")
+        return importlib.import_module(name)
+    except ModuleNotFoundError:
+        return importlib.import_module(earlier_name)
+
+
+def make_objects(table, byzantine):
+    objects = moved_module("ostraka.embed.replica.objects", "ostraka.embed.objects")
     return objects.ReplicatedObjects([objects.Definition(Shelf, "shelf")], table, byzantine, CHECKPOINT_BYTES)
+
+
+def make_sharded_group(table):
+    commands = importlib.import_module("ostraka.sharding.commands")  # The first release lacks it.
+    ledger = moved_module("ostraka.sharding.groups.ledger", "ostraka.sharding.ledger")
+    shard = moved_module("ostraka.sharding.groups.shard", "ostraka.sharding.shard")
+    own = commands.OwnedRange(b"", b"m", 1, ((0, LEDGER),))
+    other = commands.OwnedRange(b"m", b"", 1, ((0, OTHER_GROUP),))
+    make_ledger = partial(ledger.Ledger, groups=(LEDGER, OTHER_GROUP), ranges=[own, other])
+    make_shard = partial(shard.Shard, group=LEDGER, ranges=[(commands.KeyRange(own.start, own.end), own.epoch)])
+    return ledger.LedgerShard(table, make_ledger, make_shard)
 
 
 def shortened(data):
@@ -59,13 +77,19 @@ class TableOfAnyRelease(DictTable):
 class Replica:
     def __init__(self, setup):
         self._table = TableOfAnyRelease(setup.rows)
-        self._database = Database(self._table, setup.byzantine, *([make_objects] if setup.has_objects else []))
+        self._is_sharded = setup.is_sharded
+        if setup.is_sharded:
+            self._machine = make_sharded_group(self._table)
+        else:
+            self._machine = Database(self._table, setup.byzantine, *([make_objects] if setup.has_objects else []))
 
     def apply(self, entry):
         before = dict(self._table.rows)
-        applied = self._database.apply(msgspec.msgpack.decode(entry, type=Entry), self._table)
+        applied = self._machine.apply(msgspec.msgpack.decode(entry, type=Entry), self._table)
         after = self._table.rows
         changed = sorted(key for key in before.keys() | after.keys() if before.get(key) != after.get(key))
+        if self._is_sharded:  # Replicas compare only these rows. The others have more fields in later releases.
+            changed = [key for key in changed if b"c" <= key < b"l"]
         replies = [shortened(reply) for batch in applied.replies for reply in batch]
         rows = {key: shortened(after.get(key)) for key in changed}
         if len(rows) > MAX_LITERAL_ROWS:

@@ -17,8 +17,9 @@ from ostraka.database.mirror import actions
 from ostraka.database.state import RESTORED_KEY, STATE_KEY, DatabaseState
 from ostraka.model.buckets import Ring, RingMember, ValueType
 from ostraka.model.ids import SECOND
+from ostraka.sharding import commands as sharded
 from tests.database.pbft_database import ANN, key_of
-from tests.releases.logs.replica import Setup
+from tests.releases.logs.replica import LEDGER, Setup
 from tests.releases.logs.writer import VOTERS, LogWriter
 
 MIB = 1 << 20
@@ -34,11 +35,12 @@ class Script(NamedTuple):
     byzantine: bool = False
     has_objects: bool = False
     is_restored: bool = False
+    is_sharded: bool = False
 
     def setup(self, version):
         """A restore gives a cluster the version of its release. So even PBFT may have version 11 or 12."""
         restored = {STATE_KEY: c.encode(DatabaseState(cluster_version=version)), RESTORED_KEY: b""}
-        return Setup(self.byzantine, self.has_objects, restored if self.is_restored else {})
+        return Setup(self.byzantine, self.has_objects, restored if self.is_restored else {}, self.is_sharded)
 
 
 SCRIPTS: dict[str, Script] = {}
@@ -312,3 +314,67 @@ def pbft_signatures(log):
         sign(2, change)
     sign(1, signed.CommandBatch((c.encode(c.Put(b"a")),) * 20))
     log.do(c.Put(b"unsigned"), c.RegisterSession(1))
+
+
+# ---- Sharded keyspaces -----------------------------------------------------------------------------------------------
+
+
+def new_txn(log):
+    """The id of a transaction that begins with the next entry, at the first revision."""
+    return sharded.TxnId(1, 1, 1, log.index)
+
+
+def lock(log, kind, command):
+    """Let the group execute a command and lock its keys, unless it refuses. Returns the transaction."""
+    txn = new_txn(log)
+    log.do(kind(txn, txn.start, command))
+    return txn
+
+
+def commit(log, kind, command):
+    """Execute a command twice, commit it, and write its versions."""
+    txn, index = lock(log, kind, command), log.index
+    log.do(kind(txn, txn.start, command))
+    outcome = sharded.decode_reply(log.send(sharded.Decide(txn, ((LEDGER, index),))))
+    log.do(sharded.Resolve(((txn, outcome.timestamp),)))
+
+
+def part(place, written, compares=(), reads=()):
+    write = sharded.Write(written, b"%d" % place, place * sharded.MAX_PART_KEYS)
+    return sharded.Part(place, [write], list(compares), list(reads), 1)
+
+
+def commit_batch(log, kind, prefix, **fields):
+    """Each part but 0, 4 and 5 has its own reason to be refused or skipped."""
+    txn, new = new_txn(log), [prefix + b"%d" % place for place in range(11)]
+    is_missing = [c.Compare(new[4])]
+    parts = part(0, new[0]), part(1, new[0]), part(2, new[2], reads=[b"a"]), part(3, b"k"), part(4, new[4], is_missing)
+    prepared = sharded.decode_reply(log.send(sharded.PrepareBatch(txn, (*parts, part(9, new[9])))))
+    own = part(5, new[5]), part(6, new[6], [c.Compare(b"a")]), part(7, new[7]), part(8, new[8]), part(10, b"z")
+    requests = {5: (prefix, 1, 1), 7: (prefix, 1, 1)}
+    missing_lease = 7, (8,), 60
+    decide = sharded.Decide(txn, ((LEDGER, prepared.index),))
+    command = kind(decide, 0, 11, (*prepared.refused, 9), own, requests, (missing_lease,), **fields)
+    outcome = sharded.decode_reply(log.send(command))
+    log.do(command, sharded.Resolve(((txn, outcome),)))
+
+
+@script(is_sharded=True, since=Feature.SHARDED_KEYSPACES.version)
+def earlier_sharded_commands(log):
+    """The commands of `sharding.groups.earlier_commands`, each from the version that has introduced it."""
+    holder = lock(log, sharded.Execute, c.Put(b"k"))
+    kinds = {11: sharded.Execute, 12: sharded.ExecuteWithinLimits, 13: sharded.ExecuteIfSmall}
+    put_both = c.Txn((c.Compare(b"b"),), (c.Put(b"b", b"3"), c.Put(b"c", b"4"), c.Range(b"a", b"d")), (c.Put(b"d"),))
+    for kind in [kind for version, kind in kinds.items() if version <= log.version]:
+        for command in c.Put(b"a", b"1"), c.Put(b"a", b"2", prev_kv=True), put_both, c.DeleteRange(b"b", b"d"):
+            commit(log, kind, command)
+        for missing_key in b"b", b"k", b"z":  # The holder has locked the second, and another group owns the third.
+            lock(log, kind, c.Put(missing_key, ignore_value=True))
+    if log.version >= 12:
+        commit_batch(log, sharded.DecideBatch, b"e")
+    if log.version >= 13:
+        commit_batch(log, sharded.DecideBatchWithSpans, b"f", spans={})
+        commit(log, sharded.Execute, c.Txn((), (*many_puts(b"g").success[:500], c.Put(b"large", bytes(100_000)))))
+        lock(log, sharded.ExecuteIfSmall, c.DeleteRange(b"g", b"h"))  # It has too many keys.
+        commit(log, sharded.Execute, c.Put(b"large", prev_kv=True))  # Its result is omitted.
+    log.do(sharded.Resolve(((holder, sharded.ABORTED),)))

@@ -20,7 +20,7 @@ from ostraka.database.commands import (
     Txn,
     TxnDone,
 )
-from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
+from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND
 from ostraka.database.ranges.listing import read_range
 from ostraka.database.txn import execute, txn_error
 from ostraka.errors import Conflict, FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Refused, TimedOut
@@ -108,6 +108,43 @@ def test_replies_have_the_commit_timestamp_as_revision(keyspace):
 def test_a_command_that_fails_leaves_no_locks(keyspace):
     reply = keyspace.run(keyspace.coordinator.execute(Put(b"a", ignore_value=True)))
     assert isinstance(reply, Failure) and keyspace.locks()[LEFT] == ()
+
+
+@pytest.mark.parametrize("name", [b"a", b"z"])
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_command_fails_only_because_of_committed_data(keyspace, name, is_committed):
+    """The key is only an intent so far. If that has committed, no client may hear that there is no such key."""
+    creator = TxnId(1, 9, 9, 1)
+    prepared = prepare(keyspace, creator, name)
+    if is_committed:
+        keyspace.run(propose(LEDGER, Decide(creator, (prepared,))))
+    reply = keyspace.run(keyspace.coordinator.execute(Put(name, ignore_value=True)))
+    assert reply == (PutDone(3) if is_committed else KEY_NOT_FOUND)
+
+
+@pytest.mark.parametrize("name", [b"a", b"z"])
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_comparison_in_a_batch_fails_only_because_of_committed_data(keyspace, name, is_committed):
+    creator = TxnId(1, 9, 9, 1)
+    prepared = prepare(keyspace, creator, name)
+    if is_committed:
+        keyspace.run(propose(LEDGER, Decide(creator, (prepared,))))
+    if_it_exists = Txn((Compare(name, number=1),), (Put(name + b"2"),), (Put(name + b"3"),))
+    assert keyspace.run(keyspace.coordinator.execute(if_it_exists)).succeeded == is_committed
+    assert CommitBatch in keyspace.kinds()
+
+
+def test_a_deletion_includes_a_key_that_is_created_before_its_locks(keyspace):
+    keyspace.run(keyspace.coordinator.execute(Put(b"x")))
+    others = [Coordinator(LEDGER, (LEFT, RIGHT), 2, 1)]
+
+    def after_a_put(step):
+        yield from others.pop().execute(Put(b"y"))
+        return (yield step)
+
+    deletion = keyspace.coordinator.execute(DeleteRange(b"x", b"z"))
+    done = keyspace.run(tampered(deletion, lambda step: others and isinstance(step, Propose) and after_a_put(step)))
+    assert not others and done == DeleteDone(4, 2) and values(keyspace) == {}
 
 
 def test_writers_of_one_key_share_a_batch(keyspace):

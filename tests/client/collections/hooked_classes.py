@@ -25,21 +25,19 @@ class World:
 
 
 class Field(NamedTuple):
-    """A field of a generated class. Only the model of the rules sees `inputs` and the flags."""
+    """A field of a generated class."""
 
     name: str
     values: tuple  # Programs choose among these. The first is the default, and gives the type.
     hook: Callable | None = None  # Gets the row and the world, and returns the field's value.
-    inputs: tuple[str, ...] = ()  # The other fields that the hook reads.
     is_computed: bool = False  # The hook ignores the field's own value.
-    changes_at_each_run: bool = False
     minimum: int | None = None  # A constraint in the annotation.
     options: tuple = ()  # Additional annotations for pydantic.
     is_lost: bool = False  # Only its default would return.
 
 
-def computed(name, hook, *inputs):
-    return Field(name, (0, 7), hook, inputs, is_computed=True)
+def computed(name, hook):
+    return Field(name, (0, 7), hook, is_computed=True)
 
 
 def checked_age(row, world):
@@ -55,28 +53,28 @@ def salted_once(row, world):
 TRAITS = (
     [Field("email", ("a@x", "A@x", "b@x", "B@X"), lambda row, _: row.email.lower())],
     [Field("level", (1, 3, -4), lambda row, _: max(row.level, 1))],
-    [Field("password", ("old", "hunter2"), lambda row, _: f"#{row.password}", changes_at_each_run=True)],
+    [Field("password", ("old", "hunter2"), lambda row, _: f"#{row.password}")],
     [Field("pin", ("abc", "xyz"), salted_once)],
-    [Field("net", (1, 2, 5)), computed("gross", lambda row, world: row.net * world.rate, "net")],
+    [Field("net", (1, 2, 5)), computed("gross", lambda row, world: row.net * world.rate)],
     [
         Field("count", (1, 2, -3), lambda row, _: abs(row.count)),
-        computed("total", lambda row, world: row.count * world.rate, "count"),
-        computed("points", lambda row, _: row.total + 1, "total"),
+        computed("total", lambda row, world: row.count * world.rate),
+        computed("points", lambda row, _: row.total + 1),
     ],
-    [Field("days", (1, 2, 30)), computed("due", lambda row, world: world.today + row.days, "days")],
+    [Field("days", (1, 2, 30)), computed("due", lambda row, world: world.today + row.days)],
     [computed("created", lambda _, world: world.today)],
-    [computed("touched", lambda _, world: next(world.ticks))._replace(changes_at_each_run=True)],
+    [computed("touched", lambda _, world: next(world.ticks))],
     [Field("opened", (0, 1), lambda row, world: row.opened or world.today)],
     [
         Field("title", ("One", "Two")),
-        Field("slug", ("", "own"), lambda row, _: row.slug or row.title.lower(), ("title",)),
+        Field("slug", ("", "own"), lambda row, _: row.slug or row.title.lower()),
     ],
     [Field("age", (30, 30, 10, 20), checked_age)],
     [Field("stock", (0, 1, 2, 3, -5), minimum=0)],
 )
 # The first trait is for the nested record, and the second one for the row around it.
-ITEM = [Field("size", (1, 2, 3)), computed("cost", lambda part, world: part.size * world.rate, "size")]
-BILL = [Field("shipping", (0, 1, 4)), computed("bill", lambda row, _: row.part.cost + row.shipping, "cost", "shipping")]
+ITEM = [Field("size", (1, 2, 3)), computed("cost", lambda part, world: part.size * world.rate)]
+BILL = [Field("shipping", (0, 1, 4)), computed("bill", lambda row, _: row.part.cost + row.shipping)]
 CENTS = (
     pydantic.PlainSerializer(lambda euros: f"{euros}00 cents"),
     pydantic.BeforeValidator(lambda given: int(given.removesuffix("00 cents")) if isinstance(given, str) else given),
@@ -110,6 +108,7 @@ class Classes:
         self.fields = self.nested + self.outer  # In the order in which their hooks run.
         self.part = self._define("Part", self.nested, {}) if self.nested else None
         self.row = self._define("Row", self.outer, {"id": int} | ({"part": self.part} if self.nested else {}))
+        self.has_field_validators = self.places["Row"].endswith("field")
 
     def __repr__(self):
         nested = [each.name for each in self.nested]
@@ -117,7 +116,7 @@ class Classes:
 
     def blames_field(self, field):
         """True if pydantic names a field of the row when this one fails its check."""
-        return self.is_pydantic and (field in self.nested or self.places["Row"].endswith("field"))
+        return self.has_field_validators or (self.is_pydantic and field in self.nested)
 
     def owner(self, row, name):
         return row.part if any(each.name == name for each in self.nested) else row

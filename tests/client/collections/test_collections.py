@@ -490,7 +490,7 @@ def test_a_wider_type_has_the_same_form(client):
 
 
 @pytest.mark.parametrize("declared", [[], ["created"]])
-def test_a_date_from_the_clock_stays_while_derived_fields_follow(client, declared):
+def test_with_exact_a_date_from_the_clock_stays_while_derived_fields_follow(client, declared):
     today = first = date(2026, 3, 1)
 
     @dataclass
@@ -515,6 +515,10 @@ def test_a_date_from_the_clock_stays_while_derived_fields_follow(client, declare
     today = date(2026, 3, 2)
     bill = bills.get(1)
     assert astuple(bill) == expected(1, 1)
+    for write in (lambda: bills.put(bill), lambda: bills.update(1, month=12), lambda: bills.rewrite("all")):
+        with pytest.raises(ValueError, match=r'would change `created`.*values="exact"'):
+            write()
+    bills = client.collection("orders", Bill, key="id", indexes=declared, values="exact")
     bills.put(bill)
     bills.update(1, month=12, sent=date(2026, 3, 5))
     bills.rewrite("all")
@@ -560,7 +564,9 @@ def test_rows_of_a_release_without_validation_open(client):
     client.delete("orders/@forms")
     expected = row.model_construct(id="A", email="bob@Example.com", site=pydantic.HttpUrl("https://example.com"))
     assert [orders.get("A")] == list(orders.scan()) == orders.find(site="https://example.com") == [expected]
-    orders.put(orders.get("A"))
+    with pytest.raises(ValueError, match="would change `id`"):
+        orders.put(orders.get("A"))
+    client.collection("orders", row, key="id", indexes=["email", "site"], values="exact").put(orders.get("A"))
     assert orders.find(email="bob@Example.com") == [orders.delete("A")] == [expected] and not list(orders.scan())
 
 

@@ -148,7 +148,12 @@ def test_a_required_column_must_be_set_but_a_stored_row_may_lack_it(client, valu
 def test_a_validator_may_assign(client, values):
     invoices = client.collection("invoices", Invoice, key="id", values=values)
     invoices.put(Invoice(id=1, state=State.PAID, label="a"))
-    assert invoices.get(1).state is State.PAID and invoices.update(1, label="").label == "none"
+    assert invoices.get(1).state is State.PAID and invoices.update(1, label="b").label == "b"
+    if values == "exact":
+        with pytest.raises(ValueError, match="would change the given value of `label`"):
+            invoices.update(1, label="")
+    else:
+        assert invoices.update(1, label="").label == "none"
     with pytest.raises(ValueError, match="state"):
         invoices.update(1, state="lost")
 

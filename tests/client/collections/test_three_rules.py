@@ -1,6 +1,6 @@
 """Random programs on random classes with hooks get the results of a small model of the three rules for values.
 
-The model knows each field's inputs from its declaration. The client has to find them out by running the class.
+The model calls each field's hook on a dict. The client can only run the whole class, through its library.
 """
 
 import re
@@ -37,9 +37,9 @@ class Rules:
         self.is_exact = is_exact
         self.seen = seen
 
-    def hook(self, field, row, part=None):
+    def hook(self, field, row):
         """The value that the class gives one field."""
-        record = SimpleNamespace(**row, part=SimpleNamespace(**part or row))
+        record = SimpleNamespace(**row, part=SimpleNamespace(**row))
         try:
             value = field.hook(record, self.classes.world) if field.hook else row[field.name]
         except ValueError:
@@ -50,56 +50,63 @@ class Rules:
             raise Refusal("lost", field.name)
         return value
 
-    def corrections(self, row):
-        """The fields that the class would change, with their present and their new values."""
+    def result(self, row, may_fail=()):
+        """The row that the class makes of this one. The fields in `may_fail` stay if they fail their checks."""
         result = dict(row)
         for field in self.classes.fields:
-            if not field.changes_at_each_run:
-                result[field.name] = self.hook(field, result, part=row)
-        return {name: (row[name], result[name]) for name in row if row[name] != result[name]}
+            try:
+                result[field.name] = self.hook(field, result)
+            except Refusal:
+                if field not in may_fail:
+                    raise
+        return result
 
-    def put(self, row, stored):
-        """Rule 2: store the object's fields, unless the class would correct one."""
-        corrections = self.corrections(row)
-        if corrections and self.is_exact:
-            self.seen["exact keeps a difference"] += 1
-        elif corrections:
-            known = self.corrections(stored) if stored else {}
-            if new := [name for name in corrections if corrections[name] != known.get(name)]:
-                raise Refusal("corrected", *new)
-            self.seen["put keeps an old difference"] += 1
+    def is_valid(self, row):
+        with suppress(Refusal):
+            return bool(self.result(row))
+        return False
+
+    def differing(self, row, other):
+        """The row's own fields in which two rows differ. The nested record is one of them."""
+        return {name if name in self.outer_names else "part" for name in row if row[name] != other[name]}
+
+    def changed_by_class(self, row):
+        return self.differing(row, self.result(row, may_fail=self.classes.fields))
+
+    def put(self, row):
+        """Rule 2: store an object only if its class would leave it as it is."""
+        changed = self.differing(row, self.result(row))
+        if changed and not self.is_exact:
+            raise Refusal("changed", *changed)
+        self.seen["exact stores a difference"] += bool(changed)
         return row
 
     def update(self, given, stored):
-        """Rule 3: the class gets the values. Fields that are computed from them follow, and all others stay."""
-        row, hashed_twice = stored | given, []
-        # An exact row may have the count -3, which its class reads as 3. Then 3 is no new input.
-        before = stored | ({"count": abs(stored["count"])} if "count" in given and "count" in self.outer_names else {})
-        for field in self.classes.outer:
-            name = field.name
-            if name not in given:
-                if any(row[other] != before[other] for other in field.inputs):
-                    row[name] = self.hook(field, row)
-                    self.seen["a computed field follows"] += 1
-            elif not field.changes_at_each_run or self.classes.validates_assignment:
-                row[name] = self.hook(field, row)
-                self.seen["update corrects a value"] += row[name] != given[name]
-            elif given[name] != stored[name]:
-                hashed_twice.append(name)
-        self.check_whole(row, given)
-        if hashed_twice:
-            raise Refusal("hashed twice", *hashed_twice)
+        """Rule 3: build the row anew. Refuse that if it changes a field that has no new value, and was outdated."""
+        row, fields = stored | given, {field.name: field for field in self.classes.fields}
+        new = self.differing(row, stored)
+        validated = [name for name in given if name in new and self.classes.has_field_validators]
+        for name in validated:
+            row[name] = self.hook(fields[name], row)
+        # An update must leave a valid row, unless pydantic blames only fields that were not given.
+        may_fail = [field for field in fields.values() if field.name not in given and self.classes.blames_field(field)]
+        result = self.result(row, may_fail)
+        changed = self.differing(row, result)
+        outdated = (changed - new) & self.changed_by_class(stored)
+        refused = changed & new & {"part"}  # A constructor would take the given record as it is.
+        if self.is_exact:
+            refused |= changed & new - set(validated)
+            refused |= outdated & self.differing(result, self.result(stored, may_fail=self.classes.fields))
+        else:
+            refused |= outdated
+        if refused:
+            raise Refusal("a given value would change" if refused & new else "outdated", *refused)
+        accepted = changed - outdated - set(validated)
+        row |= {name: result[name] for name in accepted}
+        self.seen["a computed field follows"] += bool(accepted - new)
+        self.seen["update corrects a value"] += any(row[name] != given[name] for name in given)
+        self.seen["exact keeps an outdated field"] += bool(outdated)
         return row
-
-    def check_whole(self, row, given):
-        """An update must leave a valid row, unless pydantic blames only fields that were not given."""
-        for field in self.classes.fields:
-            try:
-                is_outdated = self.hook(field, row) != row[field.name] and not field.changes_at_each_run
-                self.seen["update keeps an old difference"] += is_outdated
-            except Refusal:
-                if field.name in given or not self.classes.blames_field(field):
-                    raise
 
 
 def without_salts(row):
@@ -179,7 +186,7 @@ class Trial:
     def write(self, row, call):
         key, given = row.id, self.classes.values_of(row)
         self.log.append(f"  {given} over {self.stored.get(key)}")
-        if result := self.expect(lambda: self.unique(key, self.rules.put(given, self.stored.get(key))), call):
+        if result := self.expect(lambda: self.unique(key, self.rules.put(given)), call):
             self.stored[key] = result
         assert self.classes.values_of(row) == given
 
@@ -196,16 +203,21 @@ class Trial:
             row = self.edited(row) if self.rng.random() < 0.8 else row
             self.write(row, lambda: self.rows.put(row))
 
+    def is_undefined(self, row):
+        """True for an outdated row that also fails a check. Its library decides which of its hooks still run."""
+        return not self.rules.is_valid(row) and self.rules.changed_by_class(row)
+
     def update(self, key):
-        if key not in self.stored:
+        if key not in self.stored or self.is_undefined(self.stored[key]):
             return
         inputs = [each for each in self.classes.outer if not each.is_computed and not each.is_lost]
         given = self.draw(self.rng.sample(inputs, min(len(inputs), self.rng.randint(1, 2))))
         arguments = dict(given)
         if self.classes.nested and self.rng.random() < 0.4:
-            # An instance has passed its class already. It is new, or from a row, and then perhaps outdated.
-            is_new = self.rng.random() < 0.5 or self.rules.is_exact  # An exact part may never have passed it.
-            part = arguments["part"] = self.new_part() if is_new else self.rows.get(key).part
+            is_new = self.rng.random() < 0.5  # Otherwise it is from a row, and perhaps outdated.
+            part = arguments["part"] = (
+                self.new_part() if is_new else self.rows.get(self.rng.choice(sorted(self.stored))).part
+            )
             given |= {each.name: getattr(part, each.name) for each in self.classes.nested}
         self.log.append(f"  {given} over {self.stored[key]}")
         returned = []
@@ -243,7 +255,7 @@ class Trial:
             ]
 
     def run(self):
-        calls = [self.put] * 3 + [self.get_and_put, self.update] * 4 + [self.deploy] * 2 + [self.put_many, self.delete]
+        calls = [self.put, self.get_and_put] * 3 + [self.update] * 6 + [self.deploy, self.put_many, self.delete]
         for _ in range(CALLS):
             call, key = self.rng.choice(calls), self.rng.choice(KEYS)
             self.log.append(f"{call.__name__}({key})")
@@ -253,15 +265,18 @@ class Trial:
         assert len(self.rows_and_entries()) == len(self.stored) * (1 + len(self.indexed))
 
     def run_saga(self):
-        """Data and a result pass a deploy between their steps, and a step edits a field without a hook."""
+        """The data passes a deploy and a step that reads it. A step that edits it follows the rule of `put`."""
         saga = Saga(self.name, data_type=self.classes.row, attempts=1, **self.options)
         values_of, seen = self.classes.values_of, []
+
+        @saga.step
+        def read(step):
+            seen.append(values_of(step.data))
 
         @saga.step
         def edit(step):
             seen.append(values_of(step.data))
             self.classes.assign(step.data, "note", "edited")
-            self.deploy(None)
 
         @saga.step
         def look(step):
@@ -270,10 +285,17 @@ class Trial:
         row = self.new_row(1)
         given = values_of(row)
         self.log.append(f"saga: {given}")
-        if self.expect(lambda: self.rules.put(given, None), lambda: saga.start(self.client, "1", row)):
+        if self.expect(lambda: self.rules.put(given), lambda: saga.start(self.client, "1", row)):
             self.deploy(None)
-            saga.resume(self.client)
-            assert seen == [given, given | {"note": "edited"}]
+            with suppress(ExceptionGroup):  # It reports a run that waits.
+                saga.resume(self.client)
+            assert seen[:2] == [given, given]
+            if self.rules.is_exact or not self.rules.changed_by_class(given):
+                assert seen[2:] == [given | {"note": "edited"}]
+            elif not self.is_undefined(given):
+                [run] = saga.runs(self.client)
+                assert len(seen) == 2 and run.state == "waiting" and 'values="exact"' in run.error
+                self.seen["a saga waits"] += 1
         else:
             assert not list(saga.runs(self.client))
 
@@ -281,9 +303,11 @@ class Trial:
 @pytest.mark.parametrize("values", [None, "exact"])
 def test_programs_follow_the_three_rules(member, values):
     seen = Counter()
-    wanted = ["invalid", "lost", "hashed twice", "duplicate"]
-    wanted += ["update corrects a value", "a computed field follows", "update keeps an old difference"]
-    wanted += ["exact keeps a difference"] if values else ["corrected", "put keeps an old difference"]
+    wanted = ["invalid", "lost", "duplicate", "outdated", "a computed field follows"]
+    if values:
+        wanted += ["exact stores a difference", "exact keeps an outdated field", "a given value would change"]
+    else:
+        wanted += ["changed", "update corrects a value", "a saga waits"]
     with Client(member) as client:
         for seed in until_seen(range(120 if IS_SOAK else 36), seen, wanted):
             trial = Trial(client, seed, values, seen)

@@ -121,6 +121,10 @@ def test_it_keeps_the_fields_of_a_newer_class(client):
         assert newer.find(agent="ann", state="closed") == [expected]
 
 
+def hashed(password):
+    return password if password.startswith("hash(") else f"hash({password})"
+
+
 @dataclass
 class Account:
     id: int
@@ -130,40 +134,30 @@ class Account:
     total: int = 0
 
     def __post_init__(self):
-        self.password = f"hash({self.password})"
+        self.password = hashed(self.password)
         self.name = self.name.strip()
         self.total = sum(self.prices)
 
 
-class CheckedAccount(pydantic.BaseModel, validate_assignment=True):
-    id: int
-    password: str
-    name: str
-    prices: list[int]
-    total: int = 0
-
-    @pydantic.field_validator("password")
-    @classmethod
-    def hashed(cls, password):
-        return f"hash({password})"
-
-
-@pytest.mark.parametrize("values", ["exact", None])
-def test_the_class_gets_the_values_and_computed_fields_follow(client, values):
-    accounts = client.collection("accounts", Account, key="id", indexes=["total"], values=values)
+def test_the_class_gets_the_values_and_computed_fields_follow(client):
+    accounts = client.collection("accounts", Account, key="id", indexes=["total"])
     accounts.put(Account(id=1, password="a", name="ann", prices=[1]))
     changed = accounts.update(1, name="Bob ", prices=[2, 3])
     assert [changed] == accounts.find(total=5) == [Account(id=1, password="a", name="Bob", prices=[2, 3])]
     assert accounts.update(1, **vars(changed) | {"name": " Bob", "prices": [7]}).total == 7
-    for fields, reason in (({"total": 9}, "sets `total` itself"), ({"password": "b"}, "`password` again at each run")):
-        with pytest.raises(ValueError, match=reason):
-            accounts.update(1, **fields)
-    assert accounts.get(1) == Account(id=1, password="a", name="Bob", prices=[7])
+    with pytest.raises(ValueError, match="sets `total` itself"):
+        accounts.update(1, total=9)
+    assert accounts.update(1, password="b") == accounts.get(1) == Account(id=1, password="b", name="Bob", prices=[7])
 
-    checked = client.collection("checked", CheckedAccount, key="id", values=values)
-    checked.put(CheckedAccount(id=1, password="a", name="ann", prices=[1]))
-    assert checked.update(1, name="cy").password == "hash(a)"
-    assert checked.update(1, password="b").password == checked.get(1).password == "hash(b)"
+
+def test_with_exact_computed_fields_follow_and_no_hook_changes_a_given_value(client):
+    accounts = client.collection("accounts", Account, key="id", values="exact")
+    accounts.put(Account(id=1, password="a", name="ann", prices=[1]))
+    assert accounts.update(1, prices=[2, 3]).total == 5
+    for name, value in (("total", 9), ("password", "b"), ("name", "Bob ")):
+        with pytest.raises(ValueError, match=rf"would change the given value of `{name}`.*put\(\)"):
+            accounts.update(1, **{name: value})
+    assert accounts.update(1, password=hashed("b")) == Account(id=1, password="b", name="ann", prices=[2, 3])
 
 
 def test_a_check_of_two_fields_sees_both_new_values(client):

@@ -23,7 +23,8 @@ SALTS = count()
 
 
 def salted(password):
-    return f"{next(SALTS)}:{password[::-1]}"
+    """It skips a hash, and the empty default."""
+    return password if ":" in password or not password else f"{next(SALTS)}:{password[::-1]}"
 
 
 Lower = Annotated[str, AfterValidator(str.lower)]
@@ -115,23 +116,42 @@ class User(BaseModel):
 
 
 @pytest.mark.parametrize("values", RULES)
-def test_without_validate_assignment_validators_run_and_a_hash_is_refused(client, values):
+def test_without_validate_assignment_validators_run_and_a_password_is_hashed(client, values):
     users = client.collection("users", User, key="id", indexes=[unique("mail")], values=values)
     users.put_many(User(id=key, mail=mail, password="stored") for key, mail in enumerate(["ann", "bob"]))
     before = users.get(1)
-    for name, value, reason in (
-        ("password", "hunter2", "`password` again at each run.*validate_assignment"),
-        ("secret", SecretStr("hunter2"), "`secret` again at each run"),
-        ("contact", {"pin": "hunter2"}, "`contact.pin` again at each run"),
-        ("born", date(2001, 2, 3), "frozen"),
-    ):
-        with pytest.raises(ValueError, match=reason) as caught:
-            users.update(1, **{name: value})
-        assert "hunter2" not in shown_by(caught.value)
+    with pytest.raises(ValueError, match="frozen"):
+        users.update(1, born=date(2001, 2, 3))
     with pytest.raises(AlreadyExists):
         users.update(1, mail="ANN")
     assert users.get(1) == before
     assert users.update(1, mail="Cy", tags=["a", "a"]) == before.model_copy(update={"mail": "cy", "tags": ["a"]})
+    user = users.update(1, password="hunter2", secret=SecretStr("hunter2"), contact={"pin": "hunter2"})
+    hashes = user.password, user.secret.get_secret_value(), user.contact.pin
+    assert [text.partition(":")[2] for text in hashes] == ["2retnuh"] * 3 and users.get(1) == user
+
+
+def test_with_exact_the_validators_of_a_field_see_the_other_new_values(client):
+    class Order(BaseModel):
+        id: int
+        count: Annotated[int, AfterValidator(abs)]
+        total: Annotated[int, AfterValidator(lambda _, info: 2 * info.data["count"])]
+
+    orders = client.collection("orders", Order, key="id", values="exact")
+    orders.put(Order(id=1, count=1, total=2))
+    assert orders.update(1, total=0, count=-3) == Order(id=1, count=3, total=6)
+
+
+def test_a_repeated_value_of_a_form_keeps_its_type_for_serializers_and_validators(client):
+    class Letter(BaseModel):
+        id: int
+        due: Annotated[date, PlainSerializer(date.isoformat)]
+        to: Contact
+        copy_to: Annotated[str, AfterValidator(lambda mail, info: mail or info.data["to"].mail)]
+
+    letters = client.collection("letters", Letter, key="id")
+    letters.put(letter := Letter(id=1, due=date(2026, 3, 1), to=Contact(mail="ann"), copy_to="bob"))
+    assert letters.update(1, **letter.model_dump(mode="json") | {"copy_to": ""}).copy_to == "ann"
 
 
 def test_instances_and_stored_values_are_not_hashed_again(client):
@@ -143,8 +163,8 @@ def test_instances_and_stored_values_are_not_hashed_again(client):
     assert (users.get(1).contact, users.get(1).password) == (contact, user.password)
 
 
-@pytest.mark.parametrize(("hashes", "limit"), [(False, 5), (True, 13)])
-def test_an_update_runs_a_validator_only_a_few_times(client, hashes, limit):
+@pytest.mark.parametrize("hashes", [False, True])
+def test_an_update_runs_a_validator_only_a_few_times(client, hashes):
     """A validator may be as slow as bcrypt."""
     runs = []
 
@@ -162,7 +182,7 @@ def test_an_update_runs_a_validator_only_a_few_times(client, hashes, limit):
     for fields in ({"name": "ann"}, {"password": "b"}):
         runs.clear()
         accounts.update(1, **fields)
-        assert len(runs) <= limit
+        assert len(runs) <= 5
 
 
 def shown_by(error):

@@ -101,8 +101,8 @@ def test_the_fence_in_a_stored_run_is_not_taken_for_its_data(tagged):
     assert msgspec.json.decode(encode(run), type=Progress) == run
 
 
-def values(annotation):
-    return RecordValues("run", {DATA: annotation, "pay": annotation}, __name__)
+def values(annotation, is_exact=False):
+    return RecordValues("run", {DATA: annotation, "pay": annotation}, __name__, is_exact)
 
 
 def saved(progress):
@@ -156,6 +156,10 @@ class Paid(pydantic.BaseModel):
 )
 def test_a_value_returns_as_it_was(annotation, value):
     own = values(annotation)
+    if annotation in (Price, Login):
+        with pytest.raises(ValueError, match=r'would change `(cents|password)`.*values="exact"'):
+            own.first(value)
+        own = values(annotation, is_exact=True)
     progress = saved(own.with_value(own.first(value), "pay", value))
     progress = saved(own.with_value(own.completed(progress), DATA, own.value(progress, DATA)))
     assert repr(own.value(progress, DATA)) == repr(own.value(progress, "pay")) == repr(value)

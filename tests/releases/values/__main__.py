@@ -83,7 +83,7 @@ def check_rows(client, writer, own_reads):
         program = programs.Program(seed)
         list(program.run())
         prefix = f"{writer}-{seed}"
-        rows = program.collection(client, prefix, None)
+        rows = program.collection(client, prefix, "exact")
         for pair in client.get_prefix(f"{prefix}/@row/").kvs:
             stored = json.loads(pair.value)
             read = program.observe(rows)

@@ -77,8 +77,7 @@ class Program:
         try:
             rows.put(self.names["row"])
         except ValueError as error:
-            # A class that overwrites an assigned field is a reason, even if the object is as its author wants it.
-            excused = {name for each in self.traits if each.assigns_derived for name in each.fields}
+            excused = {name for each in self.traits if each.is_refusable for name in each.fields}
             has_reason = set(self.wrong_fields(self.names["row"])) - STAYS_AS_STORED or any(
                 f"`{name}`" in str(error) for name in excused
             )

@@ -47,6 +47,11 @@ class Trait(NamedTuple):
     is_for_models: bool = False
     assigns_derived: bool = False  # Its first change is noticed only in an object that was read or written before.
 
+    @property
+    def is_refusable(self):
+        """True if the class may change an object that is just as its author wants it, so that `put` refuses it."""
+        return self.assigns_derived or any(text in self.hook for text in ("today()", "stamp(", "*=", ".append("))
+
 
 def same(statement):
     return statement, statement.replace("row.", "right.")

@@ -82,7 +82,7 @@ jobs:
       - run: uv run ostraka demo
       - run: uv run pytest tests/windows tests/system
 
-  windows-without-uv:  # The commands of install.md.
+  windows-without-uv:  # The commands of platforms.md.
     runs-on: windows-2025
     timeout-minutes: 40
     steps:

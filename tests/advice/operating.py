@@ -102,7 +102,7 @@ class Operator:
         login = [] if is_offline else [f"--config={self.directory}/admin/client.yaml"]
         return self.cluster.run(*shlex.split(command), *login, code=code)
 
-    def follow(self, command, page="cluster", renamed=("", "")):
+    def follow(self, command, page="members", renamed=("", "")):
         """Run a command that the page has. `renamed`: a name in it, and its replacement."""
         assert re.search(rf"(?m)ostraka {re.escape(command)}(`|$| +#)", OPERATING_PAGES[page].read_text())
         return self.do(command.replace(*renamed))

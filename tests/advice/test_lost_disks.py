@@ -85,7 +85,7 @@ def lose_all_disks(operator):
     manifest = operator.await_backup()
     for each in nodes:
         each.lose_disk()
-    operator.follow("init --renew", "data-nodes")
+    operator.follow("init --renew", "scaling")
     operator.launch("n1")
     return manifest
 

@@ -1,4 +1,4 @@
-"""The planned changes of cluster.md, the checklist of production.md, and the README's first key."""
+"""The planned changes of members.md, the checklist of cluster.md, and the README's first key."""
 
 import re
 import signal
@@ -56,8 +56,8 @@ def test_members_restart_lead_and_move(operator):
         until(lambda node=node: operator.fetch(node, "/readyz") == "ok")
         check_data(operator.do)
 
-    assert " leads" in operator.follow("move-leader n2")
-    assert re.search(" n2 .* True", operator.follow("status"))
+    assert " leads" in operator.follow("move-leader n2", "membership")
+    assert re.search(" n2 .* True", operator.follow("status", "cluster"))
     check_data(operator.do)
 
     operator.follow("init --move n2 --to db7.example.com")
@@ -75,12 +75,14 @@ def test_members_restart_lead_and_move(operator):
 def test_the_checklist_ends_with_a_backup_that_fills_a_replacement(operator):
     members = operator.found()
     operator.do("init --add-user shop --prefix apple")
-    assert "true" in operator.follow("auth status", "production")
-    operator.follow("backup save first-backup", "production")
+    assert "true" in operator.follow("auth status", "cluster")
+    operator.follow("backup save first-backup", "cluster")
     operator.check()
     for node in members:
         node.lose_disk()
-    operator.follow("init db4.example.com db5.example.com db6.example.com --authority cluster/admin --dir standby")
+    operator.follow(
+        "init db4.example.com db5.example.com db6.example.com --authority cluster/admin --dir standby", "cluster"
+    )
     operator.directory = "standby"
     for node in members:
         operator.launch(node.name)

@@ -20,10 +20,14 @@ OPERATING_PAGES = {page.stem: page for page in sorted(PAGES.glob("*.md"))} | {
     name: REFERENCE / f"{name}.md"
     for name in (
         "audit-log",
+        "authentication",
         "backups",
         "data-nodes",
+        "helm-chart",
+        "membership",
         "overload",
         "performance",
+        "platforms",
         "restores",
         "signing",
         "sites",

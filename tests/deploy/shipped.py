@@ -30,8 +30,9 @@ def image_command() -> list[str]:
 
 
 def procedure(title: str) -> list[list[str]]:
-    """The commands of the manual's paragraph with this title."""
-    text = (ROOT / "docs/operate/kubernetes.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
+    """The commands of the section with this title, in the pages about the chart."""
+    pages = "".join((ROOT / "docs" / page).read_text() for page in ("operate/kubernetes.md", "reference/helm-chart.md"))
+    text = pages.partition(f"# {title}\n")[2].partition("\n#")[0]
     return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
 
 

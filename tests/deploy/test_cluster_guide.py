@@ -112,5 +112,5 @@ def test_the_commands_for_installing_are_those_in_the_shipped_files():
         (ROOT / "deploy" / name).read_text() for name in ("ostraka.service", "Containerfile", "compose.yaml")
     )
     files += (ROOT / ".github/workflows/scheduled.yaml").read_text()  # It runs those for Windows.
-    commands = commands_of(PAGES / "install.md")
+    commands = commands_of(PAGES / "install.md") + commands_of(REFERENCE / "platforms.md")
     assert commands and not [each for each in commands if each not in files]

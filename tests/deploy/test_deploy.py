@@ -216,7 +216,12 @@ def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(150)
 @pytest.mark.parametrize(
-    ("title", "count", "scheme"), [("A lost volume", 3, "http"), ("More members", 4, "http"), ("TLS", 3, "https")]
+    ("title", "count", "scheme"),
+    [
+        ("Replace a lost volume", 3, "http"),
+        ("Add members", 4, "http"),
+        ("Your own certificates, or cert-manager", 3, "https"),
+    ],
 )
 def test_a_procedure_of_the_manual_works(title: str, count: int, scheme: str, tmp_path: Path) -> None:
     containers = pods()

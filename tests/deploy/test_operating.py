@@ -48,8 +48,8 @@ MEMBERS = [f"cluster/n{number}" for number in ((1, 2, 3) if IS_SOAK else (1,))]
 PREFIXES = "products orders payments outbox revenue nightly mails __mails sagas/checkout saga-locks/checkout"
 LONG = (
     r"sites: (serve … --zone (central|west)|keyspace update orders --leader-zones)",
-    r"cluster: (init --move|node update)|data-nodes: serve --name a --processes|scaling: node (drain|remove) n7",
-    r"cluster: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
+    r"members: (init --move|node update)|data-nodes: serve --name a --processes|scaling: node (drain|remove) n7",
+    r"membership: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
 )
 ELSEWHERE = (
     r"backups: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
@@ -57,13 +57,13 @@ ELSEWHERE = (
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"audit-log: ",  # tests/server/audit/test_manual.py
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
-    r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
+    r"(kubernetes|helm-chart): (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart
     r"recovery: (mv|recover cluster/|backup restore --newest$)",  # tests/advice/procedures.toml
-    r"cluster: (init --add-member|member|move-leader|node drain)",  # tests/advice/procedures.toml
+    r"members: (init --add-member|member|node drain)|membership: move-leader",  # tests/advice/procedures.toml
     r"recovery: recover default.ostraka ",  # tests/backup/test_salvage.py
     r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
-    r"install: ",  # They need systemd or Docker. test_cluster_guide.py compares them with the files in deploy.
+    r"(install|platforms): ",  # They need systemd, Docker or Windows. test_cluster_guide.py finds them in our files.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
     r"performance: make figures$",  # tests/benchmarks/test_figures.py: the measurements take half an hour.
 )
@@ -165,7 +165,7 @@ def found(manual, port):
     shell("export OSTRAKA_ENDPOINTS=./a", *login, 'test -f "$OSTRAKA_CLIENT_CONFIG" -a -z "$OSTRAKA_ENDPOINTS"')
     assert "Renewed" in manual.run("tls: init --renew")
     init(f"--add-data-node {address()}")
-    manual.serve("cluster/d1", "data-nodes: serve --join", ("http://db1.example.com:2379", url_of("cluster/n1")))
+    manual.serve("cluster/d1", "scaling: serve --join", ("http://db1.example.com:2379", url_of("cluster/n1")))
     manual.nodes.wait("cluster/d1")
 
 
@@ -191,8 +191,8 @@ def move_in(manual, directory):
 
 
 def look_and_save(manual):
-    assert "true" in manual.run("production: auth")
-    for command in ("cluster: status", "production: backup"):
+    assert "true" in manual.run("cluster: auth")
+    for command in ("cluster: status", "cluster: backup"):
         manual.run(command)
     for command in ("scaling: nodes$", "scaling: nodes --groups", "troubleshooting: nodes", "troubleshooting: events"):
         manual.run(command)
@@ -202,14 +202,15 @@ def look_and_save(manual):
     for command in manual.texts("overload: "):
         manual.do(command)
     manual.do("role add app")
-    manual.run("users: role grant-permission")
-    assert "/app/" in manual.run("users: role get")
+    manual.run("authentication: role grant-permission")
+    assert "/app/" in manual.run("authentication: role get")
     manual.run("scaling: keyspace create", ("orders", "shop"))
     manual.run("scaling: keyspace update", ("orders", "shop"))
     manual.do("keyspace update shop --replicas 3")
     if IS_SOAK:
         manual.run("sites: keyspace update")
     manual.run("users: init --add-user", ("shop", "ann"))
+    assert "(prefix /ann/)" in manual.run("users: role get", ("shop", "ann"))
     shutil.copytree("cluster/ann", "cluster/leaked")
     manual.do("bucket create cart --type set --replicas 1")
     with root_at("cluster/d1") as client, root_at("cluster/d1", keyspace="orders2") as copy:
@@ -255,8 +256,8 @@ def change_keys(manual):
 def change_nodes(manual):
     nodes = manual.nodes
     for name, port in (("n2", port_pair()), ("d1", port_pair())):
-        manual.run("cluster: init --move", ("n2", name), ("db7.example.com", f"localhost:{port}"))
-        manual.run("cluster: node update", ("n2", name), ("db7.example.com:2380", f"localhost:{port + 1}"))
+        manual.run("members: init --move", ("n2", name), ("db7.example.com", f"localhost:{port}"))
+        manual.run("members: node update", ("n2", name), ("db7.example.com:2380", f"localhost:{port + 1}"))
         nodes.kill(f"cluster/{name}")
         nodes.start(f"cluster/{name}")
         with root_at(f"cluster/{name}") as client:
@@ -419,7 +420,7 @@ def secure_by_hand(manual):
 
 
 def start_an_open_cluster(manual):
-    loop, serve, done, export = manual.texts(r"cluster: (for n|serve --name|done|export OSTRAKA_ENDPOINTS)")
+    loop, serve, done, export = manual.texts(r"membership: (for n|serve --name|done|export OSTRAKA_ENDPOINTS)")
     assert (loop, done) == ("for n in 1 2 3; do", "done")
     ports = dict(zip([f"{base}{n}" for base in (2379, 2380) for n in "123"], map(str, free_ports(6)), strict=True))
 

@@ -183,7 +183,7 @@ def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path
 
 @pytest.mark.slow
 def test_the_members_of_a_running_cluster_switch_to_tls(tmp_path: Path) -> None:
-    page = (ROOT / "docs/operate/tls.md").read_text().partition("**Members.**")[2].strip().partition("\n\n")[0]
+    page = (ROOT / "docs/operate/tls.md").read_text().partition("take two rounds:")[2].strip().partition("\n\n")[0]
     first, second = (re.findall(r"`([^`]+)`", step) for step in re.split(r"^\d\. ", page, flags=re.MULTILINE)[1:])
     authority = Authority(tmp_path)
     cert, key = authority.issue("member", ["127.0.0.1"])

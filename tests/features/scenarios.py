@@ -249,7 +249,7 @@ def leadership(at):
 
 
 def members(at):
-    """[changes of members](../operate/cluster.md)"""
+    """[changes of members](../operate/members.md)"""
     if at.site.signs:
         at.metadata["ostraka-key"] = at.site.new_key(f"{at.name}m")
     added = at.call("Cluster/MemberAdd", peerURLs=[_unused_url()], isLearner=True, seconded=True).member.ID

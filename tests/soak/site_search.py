@@ -16,9 +16,9 @@ SEARCH = Path(__file__).parents[2] / "build/site/search.html"
 LINKS = "[...document.querySelectorAll('ul.search > li > a')].map((link) => link.getAttribute('href'))"
 ANSWERS = {
     "What is the maximum value size?": "reference/limits.html#maximum-size",
-    "How do I add a node to my cluster?": "operate/cluster.html#add-a-member",
+    "How do I add a node to my cluster?": "operate/members.html#add-a-member",
     "lost quorum": "operate/recovery.html#recover",
-    "How much RAM do I need?": "operate/production.html#hardware",
+    "How much RAM do I need?": "reference/hardware.html#hardware",
     "Which ports must be open?": "reference/configuration.html#ports",
     "docker run": "operate/install.html#run-in-docker",
     "change the log level": "reference/configuration.html#log-level",

@@ -1,4 +1,4 @@
-"""What must work on Windows, tested with real processes: see docs/operate/install.md#windows.
+"""What must work on Windows, tested with real processes: see docs/reference/platforms.md#windows.
 
 `make test-windows` runs these tests under Wine. They also pass on Linux, with `pytest tests/windows`.
 """

@@ -68,7 +68,7 @@ class Load(threading.Thread):
 
 
 def install(cluster, settings):
-    cluster.follow("A secure cluster", helm=["--set", settings])
+    cluster.follow("Install the chart", helm=["--set", settings])
     cluster.run("ostraka init --add-user shop --prefix /shop/")
     return Load(cluster, **SHOP)
 
@@ -88,7 +88,7 @@ def scaling(cluster):
     cluster.ostraka("keyspace update orders --replicas 1")
     members = [f"https://db-{number}.db-members.data.svc:2379" for number in range(3)]
     direct = Load(cluster, "/shop/direct/", endpoints=members, **SHOP)
-    cluster.follow("Fewer members")
+    cluster.follow("Remove members")
     errors = load.check("shrinking from 3 to 1", 1) + direct.check("the removal of a client's member", 1)
     assert not errors
     direct.stop()
@@ -133,7 +133,7 @@ def losses(cluster):
     load = install(cluster, "backups.claim=backups,settings.backup-interval=45s")
     fill_keyspace(cluster)
     saved, moment = len(load.acknowledged), datetime.now(UTC)
-    cluster.follow("A lost volume")
+    cluster.follow("Replace a lost volume")
     cluster.await_ready(3)
     load.check("the loss of one volume", 3)
 
@@ -142,7 +142,7 @@ def losses(cluster):
     cluster.lose(0, 1, 2)
     unsaved = load.acknowledged[saved:]
     cluster.until(lambda: "waits for an operator" in Path("pods/db-0.log").read_text(), "db-0 asks")
-    cluster.follow("All volumes")
+    cluster.follow("Restore after the loss of all volumes")
     cluster.await_ready(3)
     load.check("the loss of all volumes", 3, may_lose=unsaved)
     assert saved and "kept" in cluster.ostraka("get order --keyspace orders")
@@ -157,7 +157,7 @@ def recovery(cluster):
         survivor.get("/shop/0")  # It now has all of these.
     cluster.lose(1, 2)
     unsaved = load.acknowledged[saved:]
-    printed = cluster.follow("Most volumes")
+    printed = cluster.follow("Recover after the loss of most volumes")
     for command in re.findall(r"ostraka (keyspace \w+ orders .*)", printed):
         cluster.ostraka(command.replace("/data/db-0/", "/data/"))
     load.check("the loss of two volumes", 3, may_lose=unsaved)
@@ -183,7 +183,7 @@ def upgrade(cluster):
     cluster.upgrade("backups.autoRestore=true")
     assert cluster.run(objects) == before and __version__ in cluster.ostraka("status")
     load.check(f"the upgrade from {tag}", 3)
-    cluster.follow("A lost volume")
+    cluster.follow("Replace a lost volume")
     cluster.await_ready(3)
     load.check("the loss of a volume after it", 3)
     load.stop()
@@ -243,7 +243,7 @@ def applied(cluster):
         cluster.apply(three)
         check(3)
         cluster.ostraka(f"keyspace update {SHARDED} --replicas 1")
-        cluster.follow("Fewer members without a hook")
+        cluster.follow("Remove members without the hook")
         logs = Path("pods/db-1.log"), Path("pods/db-2.log")
         cluster.until(lambda: all("another --rejoin-id" in each.read_text() for each in logs), "restarts are refused")
         cluster.apply(one)

@@ -1,4 +1,4 @@
-"""The operator's steps with Raft and Multi-Paxos: those of docs/operate/cluster.md and data-nodes.md."""
+"""The operator's steps with Raft and Multi-Paxos: those of docs/operate/members.md and scaling.md."""
 
 import math
 import threading

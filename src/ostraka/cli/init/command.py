@@ -340,7 +340,7 @@ def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:
         if not is_replaceable and address.port in taken_ports(address.host, map(endpoint, node.client_urls)):
             raise ConfigurationError(
                 f"{address.client_url} is too close to the node {node.name}, since each needs PORT and PORT + 1: "
-                "give another HOST:PORT, or see docs/operate/cluster.md to replace a lost member"
+                "give another HOST:PORT, or see docs/operate/members.md to replace a lost member"
             )
     return address
 

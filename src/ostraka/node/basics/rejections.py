@@ -22,7 +22,7 @@ from ostraka.storage.identity import RECOVER_ADVICE
 
 REPLACE_KEYSPACE_ADVICE: Final = (
     "save the remaining data with `ostraka recover --save-keyspaces`, then delete the keyspace with --force, and "
-    "restore it (see docs/operate/scaling.md)"
+    "restore it (see docs/reference/placement.md)"
 )
 
 

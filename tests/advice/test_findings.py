@@ -149,8 +149,8 @@ def test_a_caller_is_found_and_gets_a_cap(operator):
     with Client(config="cluster/batch/client.yaml") as batch:
         with patch.object(node.machine, "sync_time", 1):
             batch.put("apples", "slow")
-        until(lambda: "batch" in operator.follow("top --slow", "overload"))
-        operator.follow("cap user batch 10", "overload")
+        until(lambda: "batch" in operator.follow("top --slow", "troubleshooting"))
+        operator.follow("cap user batch 10", "troubleshooting")
         assert "batch" in operator.do("cap")
         assert batch.get("apple").value == b"default"
     check_data(operator.do)

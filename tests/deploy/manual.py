@@ -25,7 +25,7 @@ OPERATING_PAGES = {page.stem: page for page in sorted(PAGES.glob("*.md"))} | {
         "data-nodes",
         "helm-chart",
         "membership",
-        "overload",
+        "mirrors",
         "performance",
         "platforms",
         "restores",

@@ -170,24 +170,24 @@ def found(manual, port):
 
 
 def move_in(manual, directory):
-    for name, end in (("etcd", "2379$"), ("second", "2379 --keyspace")):
+    for name, page in (("etcd", "mirror"), ("second", "mirrors")):
         with Cluster(directory / name, 1, command=ETCD) as etcd:
             etcd.start()
             with Client(etcd.endpoints, timeout=WHILE_STARTING) as client:
                 client.put("/config/a", "from etcd")
             source = "etcd1.example.com:2379", etcd.endpoints[0]
-            copier = manual.follow(f"mirror: mirror follow --from etcd1.*{end}", source)
+            copier = manual.follow(f"{page}: mirror follow --from etcd1", source)
             if name == "etcd":
                 shell(manual.text("snapshots: etcdctl snapshot save etcd.db") + f" --endpoints {etcd.endpoints[0]}")
                 status = partial(manual.run, "mirror: mirror status", also="-o json")
                 until(lambda status=status: json.loads(status())["lag_seconds"] is not None, "the lag is known")
                 init("--add-user shop " + " ".join(f"--prefix {each}/" for each in PREFIXES.split()))
-            manual.run(f"mirror: mirror finish.*{end}", code=1)
+            manual.run(f"{page}: mirror finish", code=1)
             for _ in range(2):
-                manual.run(f"mirror: mirror switch.*{end}", source, also="--max-pause 60")
+                manual.run(f"{page}: mirror switch", source, also="--max-pause 60")
             assert copier.wait() == 0
         for _ in range(2):
-            manual.run(f"mirror: mirror finish.*{end}")
+            manual.run(f"{page}: mirror finish")
 
 
 def look_and_save(manual):
@@ -196,10 +196,10 @@ def look_and_save(manual):
         manual.run(command)
     for command in ("scaling: nodes$", "scaling: nodes --groups", "troubleshooting: nodes", "troubleshooting: events"):
         manual.run(command)
-    manual.run("troubleshooting: top")
+    manual.run("troubleshooting: top$")
     assert ", leads" in manual.run("monitoring: doctor", code=None)
     manual.do("user add batch --no-password")
-    for command in manual.texts("overload: "):
+    for command in manual.texts("troubleshooting: (top --slow|cap)"):
         manual.do(command)
     manual.do("role add app")
     manual.run("authentication: role grant-permission")

@@ -43,7 +43,7 @@ async def die(send, action):
 
 
 async def test_etcd_and_the_default_keyspace_move_into_sharded_keyspaces(tmp_path, capsys):
-    page = (Path(__file__).parents[2] / "docs/operate/mirror.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/mirrors.md").read_text()
     async with Site(tmp_path) as site:
         page = page.replace("etcd1.example.com:2379", *site.source.endpoints).replace(
             "--endpoints db1.example.com:2379", WAIT

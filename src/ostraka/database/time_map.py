@@ -2,6 +2,10 @@
 
 As in a round-robin database, each resolution has a fixed number of slots, and a slot keeps the last mark of its period.
 The map therefore gets coarser with age, and needs no deletions. A row has the map's prefix, a resolution and a slot.
+
+If a leader's clock is set back, its marks would make a time select a later state. So for up to an hour they are
+corrected or ignored. After that, the clock counts as right. Marks of a clock that was ahead are ignored once it is
+corrected.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Stalled disks: a leader steps down if its disk finishes no sync for too long, unless each quorum needs it.
 
+It also stays if its peers report that they are no faster. It waits for two election timeouts, and for one more per
+8 MiB of undecided requests: by default, up to ten in all.
+
 Follows:  Ongaro's thesis §10.2.1: a leader may commit entries that are not on its own disk.
 Departs:  in the thesis, a leader with a stalled disk continues to lead, so its own clients wait for ever. A busy disk
           must not count as stalled, because a change of the leader fails all pending requests.

@@ -4,7 +4,8 @@
 const LOCK_PARTS = [...Object.keys(LOCKS.blockers), LOCKS.queue, LOCKS.slots, LOCKS.waiters].filter(Boolean);
 const CONTENDER = /\/-?[0-9a-f]+$/; // The end of a key: a lease, the number of a slot, or a time in Go.
 
-// A folder as the prefix of the whole lock, and the rest. The rest is empty for a plain lock.
+// A folder as the prefix of the whole lock, and the rest. The rest is empty for a plain lock. Only the keys show the kind
+// of a lock, so a plain one whose name ends with /read, /write, /slots or /waiters appears as a part of that recipe.
 function lockParts(folder) {
   const part = LOCK_PARTS.find((each) => folder.endsWith(`/${each}`)) ?? "";
   return [folder.slice(0, folder.length - part.length), part];

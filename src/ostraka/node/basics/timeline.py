@@ -16,7 +16,7 @@ class Timeline:
         self.names: Final[dict[NodeId, str]] = {}  # Also those of removed nodes.
 
     def record(self, kind: str, text: str, warning: bool = False) -> None:
-        """Record an event. `kind`: one word, as in docs/operate/monitoring.md.
+        """Record an event. `kind`: one word, as in docs/reference/events.md.
 
         The text is read among those of other nodes, so it names its nodes, and never says "this member". It goes to the
         log, so it contains no key, value or password.

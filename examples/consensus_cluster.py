@@ -1,6 +1,6 @@
 """The list of consensus_library.py, with snapshots, a bounded log, reads and changes of members.
 
-docs/use/consensus-library.md explains it.
+docs/reference/consensus-library.md explains it.
 
 python consensus_cluster.py 1 --found
 python consensus_cluster.py 2 --join     # and the same for 3

@@ -1,4 +1,4 @@
-"""A list on three processes, replicated by Raft or Multi-Paxos alone. docs/use/consensus-library.md explains it.
+"""A list on three processes, replicated by Raft or Multi-Paxos alone. docs/reference/consensus-library.md explains it.
 
 python consensus_library.py 1     # and the same for 2 and 3
 echo append milk | nc 127.0.0.1 8001

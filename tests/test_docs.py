@@ -137,7 +137,7 @@ def test_names_of_tests_are_found() -> None:
 
 def test_functions_named_in_the_architecture_and_the_lessons_exist() -> None:
     pages = [ROOT / "docs/internals/architecture.md", *ROOT.glob("docs/start/*.md")]
-    pages.append(ROOT / "docs/use/consensus-library.md")
+    pages.append(ROOT / "docs/reference/consensus-library.md")
     named = [(page, *each) for page in pages for each in NAMED.findall(page.read_text())]
     assert len(named) > 10
     missing = []

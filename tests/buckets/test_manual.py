@@ -1,4 +1,4 @@
-"""Statements of docs/use/buckets.md about quorums and monitoring, compared with the behaviour of replicas."""
+"""Statements of docs/reference/buckets.md about quorums and monitoring, compared with what replicas do."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ostraka.model.ids import SECOND
 
 from .cluster import Cluster
 
-PAGE = (Path(__file__).parents[2] / "docs/use/buckets.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/buckets.md").read_text()
 ROWS = re.findall(r"^\| (\d) \| (\d) \| (\d) \| (\d) \| (yes|no) \| (.+) \|$", PAGE, re.MULTILINE)
 
 

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 ETCDCTL = Path(ETCD[0]).with_name("etcdctl")
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "300", "--log-level", "error")
-PAGE = Path(__file__).parents[2] / "docs/use/cli.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/cli.md"
 Command = Callable[..., tuple[int, str]]
 
 
@@ -101,7 +101,7 @@ def test_the_output_is_that_of_etcdctl(secured: list[str], ours: Command) -> Non
 
 
 def test_the_example_of_the_documentation_works(ours: Command) -> None:
-    example = PAGE.read_text().split("### Users and permissions\n")[1].split("\n\n")[1]
+    example = PAGE.read_text().split("## Users and permissions\n")[1].split("\n\n")[1]
     for line in example.splitlines():
         code, shown = ours(*line.split()[1:])
         assert code == 0, f"{line}: {shown}"

@@ -28,23 +28,20 @@ def test_help_names_every_command(capsys, word):
         assert f"\n  {name} " in shown
 
 
-PAGE = (Path(__file__).parents[2] / "docs/use/cli.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
 
 
 @pytest.mark.medium
-def test_the_documentation_lists_all_commands(capsys):
-    """Each command has a help text with the name that is used in the documentation."""
-    commands = re.findall(r"^\| `ostraka ([^`]+)` \|", PAGE, re.MULTILINE)
-    rows = [re.sub(" [A-Z\\[].*", "", command).rstrip("}").partition("{") for command in commands]
-    named = [start + choice for start, _, choices in rows for choice in choices.split(", ")]
+def test_each_command_has_a_help_text_with_its_name(capsys):
+    """tests/cli/test_reference.py checks that the manual lists them all."""
+    groups = {name: each for name, each in TOP_LEVEL.commands.items() if isinstance(each, Group)}
+    named = [name for name in TOP_LEVEL.commands if name not in groups]
+    named += [f"{name} {command}" for name, group in groups.items() for command in group.commands]
     for name in named:
         with contextlib.suppress(SystemExit):
             assert main([*name.split(), "--help"]) == 0
         shown = "members" if name == "member list" else name
         assert f"ostraka {shown}" in capsys.readouterr().out
-    groups = {name: each for name, each in TOP_LEVEL.commands.items() if isinstance(each, Group)}
-    inner = {f"{name} {command}" for name, group in groups.items() for command in group.commands}
-    assert (TOP_LEVEL.commands.keys() - groups.keys()) | inner == set(named)
 
 
 def test_the_documentation_lists_all_exit_codes():

@@ -32,12 +32,15 @@ ELSEWHERE = {
     "README.md": r"make |pip |ostraka (serve|status)",  # CI, and tests/process/test_serve.py
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
     "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py
-    "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
+    "docs/reference/buckets.md": r"",  # The same.
+    "docs/reference/cli.md": r"",  # tests/cli/test_auth.py
     "docs/use/embedding.md": r"ostraka serve ",  # tests/process/test_readme.py
-    "docs/use/consensus-library.md": r"python consensus_",  # tests/consensus/test_*_example.py
-    "docs/use/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py
+    "docs/reference/consensus-library.md": r"python consensus_",  # tests/consensus/test_*_example.py
+    "docs/reference/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/features/test_keyspaces.py
+    "docs/reference/keyspaces.md": r"",  # The same.
     "docs/use/languages.md": r"",  # tests/soak/languages.py
+    "docs/reference/other-clients.md": r"",  # The same.
     "docs/internals/protocols/pbft.md": r"",  # tests/process/pbft/test_pbft.py
     "docs/internals/where_the_time_goes.md": r"make bench ROWS=regressions",  # `make release-check`
     "docs/start/labs.md": r"ostraka learn",  # It serves until Ctrl-C: tests/labs/test_course.py
@@ -45,7 +48,8 @@ ELSEWHERE = {
     "docs/start/consistency.md": r"ostraka check ",  # tests/labs/test_lessons.py
     "docs/start/distributed_transactions.md": r"ostraka check ",  # The same.
     "docs/start/write_raft.md": r"",  # tests/labs/raft/test_command.py
-    "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
+    "docs/use/simulating.md": r"ostraka simulate ",  # tests/cli/test_simulate.py
+    "docs/reference/simulator.md": r"",  # The same.
 }
 HISTORY = (
     '{"type": "invoke", "process": 0, "f": "write", "value": 1}\n{"type": "ok", "process": 0, "f": "write", "value": 1}'
@@ -96,16 +100,13 @@ def test_the_commands_of_a_page_run(
             done = subprocess.run(words, capture_output=True, text=True, check=True)
             assert '"header"' in done.stdout, done.stdout
             continue
-        violates = words[1] == "check" and page == "docs/use/checking.md"  # The page shows how that looks.
+        violates = words[1] == "check" and page == "docs/use/simulating.md"  # The page shows how that looks.
         assert main(words[1:]) == int(violates), line
 
 
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the examples show the default engine")
-@pytest.mark.parametrize("page", ["docs/use/cli.md", "docs/use/keys.md"])
-def test_the_everyday_commands_print_what_their_page_shows(
-    page: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    examples = re.findall(r"(?m)^\$ ostraka (.*)\n((?:(?![$`]).*\n)*)", (ROOT / page).read_text())
+def test_the_everyday_commands_print_what_their_page_shows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    examples = re.findall(r"(?m)^\$ ostraka (.*)\n((?:(?![$`]).*\n)*)", (ROOT / "docs/use/keys.md").read_text())
     assert examples
     with Cluster(tmp_path, 1, command=SERVE, consensus="raft") as cluster:
         cluster.start()

@@ -21,7 +21,7 @@ from tests.virtual.system.world import World
 
 pytestmark = pytest.mark.medium
 
-GUIDE = (ROOT / "docs/use/consensus-library.md").read_text().partition("## A larger driver")[2]
+GUIDE = (ROOT / "docs/reference/consensus-library.md").read_text().partition("## A larger driver")[2]
 RELEASED_PROGRAM = read(LAST, "examples/consensus_cluster.py") if HAS_HISTORY else ""
 TAIL = 10
 

@@ -25,7 +25,7 @@ from ostraka.model.events import Receive, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
 
 PROGRAM = Path(example.__file__)
-PAGE = (PROGRAM.parents[1] / "docs/use/consensus-library.md").read_text()
+PAGE = (PROGRAM.parents[1] / "docs/reference/consensus-library.md").read_text()
 GUIDE = PAGE.partition("## A larger driver")[0]
 MEMBERS = (1, 2, 3)
 WAIT_TIMEOUT = 120  # Seconds.

@@ -1,6 +1,6 @@
 """A short scenario for each feature, with valid requests for all its methods and commands.
 
-The docstring of a scenario is the title of its row in docs/use/features.md. `at` is a `Place`.
+The docstring of a scenario is the title of its row in docs/reference/features.md. `at` is a `Place`.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ def keys(at):
 
 
 def local_reads(at):
-    """[serializable reads](reads.md)"""
+    """[serializable reads](../use/reads.md)"""
     at.call("KV/Range", "revision", key=at.key, serializable=True)
     at.run(f"get {at.name} --serializable")
 
 
 def transactions(at):
-    """[transactions](client.md), [sagas](sagas.md)"""
+    """[transactions](../use/client.md), [sagas](../use/sagas.md)"""
     at.call("KV/Txn", "succeeded", success=[{"request_put": {"key": key}} for key in (b"a", at.key)])
     at.run("txn", "SUCCESS", stdin=json.dumps({"success": [{"request_put": {"key": "a"}}]}))
     client, request = at.call("Sessions/Register", "client").client, at.key.ljust(16)
@@ -95,7 +95,7 @@ def leases(at):
 
 
 def locks(at):
-    """[locks and elections](recipes.md)"""
+    """[locks and elections](../use/recipes.md)"""
     lease = at.prepare("Lease/LeaseGrant", TTL=600).ID
     at.call("Lock/Unlock", key=at.call("Lock/Lock", at.name, name=at.key, lease=lease).key)
     leader = at.call("Election/Campaign", at.name, name=at.key, lease=lease).leader
@@ -149,7 +149,7 @@ def signed_replies(at):
 
 
 def monitoring(at):
-    """status, [findings](../reference/findings.md), [events](../operate/monitoring.md#events)"""
+    """status, [findings](findings.md), [events](../operate/monitoring.md#events)"""
     at.call("Maintenance/Status", "leader")
     at.call("Health/Check", ": SERVING")
     at.call("Health/Watch", ": SERVING")
@@ -166,7 +166,7 @@ def monitoring(at):
 
 
 def caps(at):
-    """[caps on callers](../reference/overload.md#rate-limit-a-client)"""
+    """[caps on callers](overload.md#rate-limit-a-client)"""
     at.call("Monitoring/Cap", "192.0.2.1", kind="address", name="192.0.2.1", percent=50)
     at.run("cap address 192.0.2.1 off")
 
@@ -207,7 +207,7 @@ def users(at):
 
 
 def users_with_keys(at):
-    """[users with keys, and their roles](../reference/signing.md#users)"""
+    """[users with keys, and their roles](signing.md#users)"""
     name, add = at.name, f"user add {at.name} --public-key={at.site.new_key(at.name)}"
     if not at.site.signs:
         at.run(add)
@@ -289,7 +289,7 @@ def replacement(at):
 
 
 def data_nodes(at):
-    """[data nodes](../reference/data-nodes.md)"""
+    """[data nodes](data-nodes.md)"""
     joining = {"name": at.name, "peer_urls": [_unused_url()], "disk": at.number, "version": commands.COMMAND_VERSION}
     at.call("Joining/Join", client_urls=[_unused_url()], **joining)
     at.call("Nodes/Drain", node=at.name)
@@ -303,7 +303,7 @@ def data_nodes(at):
 
 
 def keyspaces(at):
-    """[management of sharded keyspaces](keyspaces.md)"""
+    """[management of sharded keyspaces](../use/keyspaces.md)"""
     name = at.name
     at.call("Keyspaces/Create", name, name=name, sharded=True)
     at.call("Keyspaces/List", name)
@@ -328,7 +328,7 @@ def keyspaces(at):
 
 
 def buckets(at):
-    """[management of buckets](buckets.md)"""
+    """[management of buckets](../use/buckets.md)"""
     at.call("Buckets/Create", name=at.name)
     at.call("Buckets/List", at.name)
     at.call("Buckets/ChangeRing", member=at.prepare("Maintenance/Status").leader)
@@ -344,7 +344,7 @@ def buckets(at):
 
 
 def bucket_values(at):
-    """[values in buckets](buckets.md)"""
+    """[values in buckets](../use/buckets.md)"""
     where = f"cart {at.name}"
     at.run(f"bucket add {where} kept gone --field=items:set")
     at.run(f"bucket remove {where} gone --field=items:set")

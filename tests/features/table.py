@@ -1,4 +1,4 @@
-"""Runs each scenario at each place, and makes the table of docs/use/features.md from the results.
+"""Runs each scenario at each place, and makes the table of docs/reference/features.md from the results.
 
 `python -m tests.features.table` writes the table into that page.
 """
@@ -16,7 +16,7 @@ from tests.seeds import IS_SOAK
 from .places import METHOD_NAMES, Place, commands, running_site
 from .scenarios import OF_A_KEYSPACE, OF_THE_CLUSTER
 
-PAGE = Path(__file__).parents[2] / "docs/use/features.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/features.md"
 ENGINE_TITLES = {"raft": "Raft", "multipaxos": "Multi-Paxos", "pbft": "PBFT"}
 OTHER_COLUMNS = {
     "in a sharded keyspace": lambda at: at.keyspace != "default" and at.kind != "learner",

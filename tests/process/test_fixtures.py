@@ -29,9 +29,8 @@ from tests.timeouts import DURING_FAULTS
 pytestmark = pytest.mark.medium
 
 
-REAL, _, EMBEDDED, SIMULATED = re.findall(
-    r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/use/testing.md").read_text(), re.DOTALL
-)
+GUIDES = "".join((Path(__file__).parents[2] / f"docs/use/{name}.md").read_text() for name in ("testing", "simulating"))
+REAL, EMBEDDED, _, SIMULATED = re.findall(r"```python\n(.*?)```", GUIDES, re.DOTALL)
 CALLS = (trace.Called, trace.Answered)
 exec(REAL + EMBEDDED)  # Defines the tests of the guide, so that pytest finds them here.
 

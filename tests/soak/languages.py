@@ -1,4 +1,4 @@
-"""Runs docs/use/languages.md and its examples against a cluster of `ostraka init`: `make test-programs`.
+"""Runs the pages on other languages, and their examples, against a cluster of `ostraka init`: `make test-programs`.
 
 The examples are built in build/languages. Only the tests named `builds` need the network.
 """
@@ -22,12 +22,12 @@ ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples/clients"
 BUILD = ROOT / "build/languages"
 TOOLS = BUILD / "bin"
-PAGE = (ROOT / "docs/use/languages.md").read_text()
+PAGES = "".join((ROOT / page).read_text() for page in ("docs/use/languages.md", "docs/reference/other-clients.md"))
 MAVEN = "mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
 
 
 def blocks(language):
-    return re.findall(rf"(?ms)^```{language}\n(.*?)^```", PAGE)
+    return re.findall(rf"(?ms)^```{language}\n(.*?)^```", PAGES)
 
 
 GENERATE_GO, GENERATE_JAVA = blocks("sh")
@@ -71,7 +71,7 @@ def protoc():
 def arguments(tmp_path_factory):
     """The examples' arguments, for a member that is prepared with the page's commands."""
     place = tmp_path_factory.mktemp("languages")
-    add_user, *others = re.findall(r"(?m)^    ostraka (.*)", PAGE)
+    add_user, *others = re.findall(r"(?m)^    ostraka (.*)", PAGES)
     with closing(Nodes("--backup-dir=")) as nodes:
         with chdir(place):
             init(f"127.0.0.1:{port_pair()}")
@@ -84,7 +84,7 @@ def arguments(tmp_path_factory):
 
 @pytest.mark.parametrize("file", ["go/main.go", "java/Connect.java", "node/connect.js"])
 def test_the_page_quotes_the_example(file):
-    [quoted] = blocks(file.rpartition(".")[2])
+    quoted = blocks(file.rpartition(".")[2])[0]
     assert " ".join(quoted.split()) in " ".join((EXAMPLES / file).read_text().split())
 
 

@@ -1,7 +1,8 @@
 """The keys of a queue, and the search for its next item.
 
 An item's name is a time in nanoseconds, and a random number. After failures, a dot and their number follow. So the
-value is always the user's own, and workers in Go and of older releases can take the item. See docs/use/recipes.md.
+value is always the user's own, and workers in Go and of older releases can take the item.
+See docs/reference/recipes.md.
 """
 
 from __future__ import annotations

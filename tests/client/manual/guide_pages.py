@@ -11,6 +11,7 @@ PAGES = (
     "docs/start/distributed_transactions.md",
     "docs/use/reads.md",
     "docs/use/recipes.md",
+    "docs/reference/recipes.md",
     "docs/use/sagas.md",
     "docs/use/selections.md",
 )

@@ -1,4 +1,5 @@
-// Queues, sagas and registries. They are plain keys, which the page recognizes by their form: see docs/use/recipes.md.
+// Queues, sagas and registries. They are plain keys, which the page recognizes by their form.
+// See docs/reference/recipes.md.
 
 const QUEUE_ITEM = /^([^]+)\/(?:\d{1,20}-[0-9a-f]{8}|\d{19})(?:\.\d+)?$/;
 const QUEUE_FOLDER = /^__([^]+?)\/(?:delayed|taken|claims|failed|errors|workers|waiting|taking)\//;

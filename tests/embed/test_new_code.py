@@ -260,12 +260,23 @@ def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
             return it.all()["ann"]
 
     assert gift("Bank") == 1
-    with pytest.raises(ConfigurationError, match='name="Bank"'):
-        gift("Other", "new method")
+    for edit in ("", "new method", "removed method"):
+        with pytest.raises(ConfigurationError, match='name="Bank"'):
+            gift("Other", edit)
     assert gift("Other", name="Bank") == 2
     assert gift("Other", name="Other") == 1
-    assert gift("Unrelated", "removed method") == 1
     assert gift("Bank") == 3
+
+
+@pytest.mark.parametrize("case", ["raft", "pbft"])
+def test_an_object_is_removed_in_one_deploy_and_another_is_added_in_the_next(tmp_path, options):
+    def pay(*class_names):
+        banks = [blocking.replicate(type(name, (bank(),), {})) for name in class_names]
+        with blocking.Node(*banks, data_dir=tmp_path, timeout=60, **options):
+            banks[-1].pay("ann", 1)
+            return banks[-1].all()["ann"]
+
+    assert [pay("Kept", "Old"), pay("Kept"), pay("Kept", "New"), pay("Kept", "New", "Old")] == [1, 1, 1, 2]
 
 
 def test_an_attribute_that_is_replaced_in_two_deploys_keeps_its_value(started):

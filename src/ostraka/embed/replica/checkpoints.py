@@ -31,7 +31,7 @@ class Header(msgspec.Struct, array_like=True):
     attributes: dict[str, list[str]]  # The attributes of a new object of each class in this code.
     results: list[tuple[int, int, Results]]
     layouts: dict[str, Layout] = {}
-    methods: dict[str, list[str]] = {}
+    methods: dict[str, list[str]] = {}  # Only earlier releases read it. With PBFT, all must write the same header.
     unchanged: dict[str, list[str]] = {}  # The attributes that hold no effect of any call.
 
 
@@ -61,23 +61,21 @@ class Checkpoint(msgspec.Struct):
         self, definitions: Sequence[Definition], code: str, byzantine: bool, outcome_record: OutcomeRecord | None
     ) -> list[Snapshot]:
         """The state of each object for this code. Raises ConfigurationError, and what the class's conversion raises."""
-        added = [definition for definition in definitions if definition.name not in self.snapshots]
-        for name in sorted(self.snapshots.keys() - {definition.name for definition in definitions}):
-            for definition in added:
-                self._refuse_renamed_class(name, definition)
+        unused = sorted(self.snapshots.keys() - {definition.name for definition in definitions})
+        self._refuse_renamed_class(unused, definitions)
+        for name in unused:
             log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
         return [self._snapshot_for(definition, code, byzantine, outcome_record) for definition in definitions]
 
-    def _refuse_renamed_class(self, removed: str, added: Definition) -> None:
-        """A program may replace one object by another. Only the same class under a new name is a mistake."""
-        header = self.header
-        if header is None or removed not in header.methods or added.has_own_name:
-            return
-        has_methods = added.methods.keys() >= set(header.methods[removed])
-        if has_methods and set(added.initial_attributes) >= set(header.attributes[removed]):
+    def _refuse_renamed_class(self, unused: Sequence[str], definitions: Sequence[Definition]) -> None:
+        """If one edit removes an object and adds another, only the program can say whether they are the same."""
+        removed = [name for name in unused if self.header is not None and name in self.header.attributes]
+        added = [new.name for new in definitions if new.name not in self.snapshots and not new.has_own_name]
+        if removed and added:
+            keeping = " or ".join(f'name="{name}"' for name in removed)
             raise Renamed(
-                f'{added.name} has the methods and attributes of the stored {removed}: pass name="{removed}" to '
-                f'replicate to keep that state, or name="{added.name}" to begin with a new object'
+                f"the object {added[0]} is new, and the stored {', '.join(removed)} is no longer used: pass {keeping} "
+                f'to replicate to keep that state, or name="{added[0]}" to begin with a new object'
             )
 
     def _snapshot_for(

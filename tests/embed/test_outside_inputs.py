@@ -22,6 +22,9 @@ utc_now = functools.partial(dt.datetime.now, dt.UTC)
 @functools.cache
 def helper(): return seconds() or helper()
 
+def log_duration(name, elapsed):
+    if elapsed > 1: log.warning("%s is slow: %s", name, elapsed)
+
 def timed(method):
     @functools.wraps(method)
     def wrapper(self, *arguments):
@@ -64,6 +67,9 @@ class Base:
     def _now(self): return time.time()
     def _new_id(self): return uuid.uuid4()
     def _keep(self, value=None): self.items[1] = value or time.time()
+    def _log_since(self, start): log.info(self._text(time.time() - start))
+    @staticmethod
+    def _text(elapsed): return str(elapsed)
     @ostraka.read
     def get(self): return time.time()
     def other(self): return 1
@@ -96,6 +102,12 @@ def inputs_of(source, path):
         ("a = time.monotonic(); b = a + 1; log.info(a); self.deadline = b", "Base.pay", "the clock"),
         ("if time.time() > 1: raise ValueError", "Base.pay", "the clock"),
         ("heapq.heappush(self.queue, time.time())", "Base.pay", "the clock"),
+        ("self._keep(coin)", "Base._keep", "the clock"),
+        ("self._text(1).times.append(time.time())", "Base.pay", "the clock"),
+        ("if time.time() > 1: self.other()", "Base.pay", "the clock"),
+        ("setattr(self, 'at', time.time())", "Base.pay", "the clock"),
+        ("self.at = self._text(time.time())", "Base.pay", "the clock"),
+        ("now = time.time(); log_duration('pay', now); self.at = now", "Base.pay", "the clock"),
         ("log.info(self._keep())", "Base._keep", "the clock"),
         ("unused = self.items.setdefault(1, uuid.uuid4())", "Base.pay", "random numbers"),
         ("return [self._new_id() for _ in 'a']", "Base._new_id", "random numbers"),
@@ -129,6 +141,10 @@ def test_the_input_of_a_write_is_found(body, location, name, tmp_path):
         "print(f'{dt.datetime.now():%T}', helper(), self._new_id())",
         "if random.random() < 0.01: logging.getLogger('sample').debug('paid')",
         "with measured(): self.items[1] = 1",
+        "start = time.perf_counter(); self.items[1] = 1; log_duration('pay', time.perf_counter() - start)",
+        "start = time.time(); self.items[1] = 1; self._log_since(start)",
+        "start = time.time(); Base._log_since(self, start=start)",
+        "return Coin(**coin.fields), Note(*coin.values), time.strftime(*coin.format)",
     ],
 )
 def test_logging_timing_and_similar_names_are_no_inputs(body, tmp_path):

@@ -3,7 +3,8 @@
 Only the caller asks. So members execute whatever is in the log, and agree with those of any other release.
 
 The search follows names through the program's own functions and classes, but not through libraries. No search can find
-every input, so members also compare their objects. The environment is no such input: the fingerprint covers it.
+every input, so members also compare their objects, and in doubt a write is allowed. The environment is no such input:
+the fingerprint covers it.
 
 Evidence: tests/embed/test_outside_inputs.py.
 """
@@ -112,6 +113,8 @@ class InputSearch:
         for name in ("__new__", "__init__", "__post_init__"):
             yield _Use(use.location, _attribute(cls, name), cls)
         call = use.call or _BARE_CALL
+        if _unpacks_arguments(call):
+            return
         given = {*getattr(cls, "__match_args__", ())[: len(call.args)], *[keyword.arg for keyword in call.keywords]}
         for name, factory in _factories(cls):
             if name not in given:
@@ -120,19 +123,22 @@ class InputSearch:
 
     def _uses_in(self, method: _Use) -> Iterator[_Use]:
         """The values that a function names."""
-        code, scope = method.value.__code__, _scope_of(method.value)
+        code = method.value.__code__
+        scope = _without_locals(_scope_of(method.value), code)
         if code.co_qualname.startswith("__create_fn__"):  # A generated method of a dataclass: see `_constructors`.
             return
+        is_method = code.co_argcount > 0 and _attribute(method.receiver, code.co_name) is method.value
+        own = {name: method.receiver for name in code.co_varnames[:1] if is_method or name in ("self", "cls")}
         calls: dict[_End, ast.Call] = {}
         reported: set[_End] = set()
         if (source := self._source_of(code)) is not None:
             calls = {_end_of(node.func): node for node in ast.walk(source) if isinstance(node, ast.Call)}
-            reporting = Reporting(source, partial(_is_global_object, _without_locals(scope, code)), method.is_reported)
+            reporting = Reporting(
+                source, partial(_is_global_object, scope), partial(_is_helper, scope | own), method.is_reported
+            )
             reported = set(map(_end_of, reporting.expressions()))
 
-        is_method = code.co_argcount > 0 and _attribute(method.receiver, code.co_name) is method.value
-        own = {name: method.receiver for name in code.co_varnames[:1] if is_method or name in ("self", "cls")}
-        for step, owner, value in _named_in(code, _without_locals(scope, code) | own):
+        for step, owner, value in _named_in(code, scope | own):
             end = (step.positions.end_lineno, step.positions.end_col_offset) if step.positions else (None, None)
             location = f"{code.co_qualname} ({code.co_filename}:{end[0] or code.co_firstlineno})"
             use = _Use(location, value, method.receiver if owner is None else owner, calls.get(end), end in reported)
@@ -177,13 +183,27 @@ def _input_name(value: Any, call: ast.Call | None = None) -> str:
             return name
     for source, needed, name in _INPUTS_BY_DEFAULT:
         if value is source and call is not None and len(call.args) + len(call.keywords) < needed:
-            return name
+            return "" if _unpacks_arguments(call) else name
     return ""
+
+
+def _unpacks_arguments(call: ast.Call) -> bool:
+    """True for `Item(*values)` and `Item(**fields)`, which may give each argument."""
+    return any(isinstance(argument, ast.Starred) for argument in call.args) or any(not k.arg for k in call.keywords)
 
 
 def _is_global_object(scope: dict[str, Any], names: list[str]) -> bool:
     value = reduce(_attribute, names[1:], scope.get(names[0])) if names else None
     return value is not None and not issubclass(type(value), ModuleType | type) and not _input_name(value)
+
+
+def _is_helper(scope: dict[str, Any], names: list[str]) -> bool:
+    """True for `f`, `module.f` and `self.f`, but not for a method of an object in the state."""
+    owner = scope.get(names[0])
+    value = reduce(_attribute, names[1:], owner)
+    is_function = any(type(function) is FunctionType for function in (value, *_behind(value)))
+    is_direct = len(names) <= 2 or type(owner) is ModuleType
+    return is_function and is_direct and not (_input_name(owner) or _input_name(value))
 
 
 def _factories(cls: type) -> Iterator[tuple[str, Any]]:

@@ -5,6 +5,8 @@
     if time.perf_counter() - start > 1:
         log.warning("slow")
 
+A helper whose result is not used may only log its arguments, so they count as logged.
+
 Evidence: tests/embed/test_outside_inputs.py.
 """
 
@@ -16,17 +18,23 @@ from typing import Final
 
 _LOG_METHODS: Final = ("debug", "info", "warning", "error", "exception", "critical")
 
+_NameTest = Callable[[list[str]], bool]
+
 
 class Reporting:
     """Finds the statements of one function that only report."""
 
-    def __init__(self, function: ast.AST, is_global_object: Callable[[list[str]], bool], reports_result: bool) -> None:
+    def __init__(
+        self, function: ast.AST, is_global_object: _NameTest, is_helper: _NameTest, reports_result: bool
+    ) -> None:
         """`is_global_object`: True for a dotted name of an object that is no part of the state, such as a metric.
 
+        `is_helper`: True for that of a function in Python, or of a method of `self`.
         `reports_result`: the caller only reports the function's result.
         """
         self._nodes: Final = list(ast.walk(function))
         self._is_global_object: Final = is_global_object
+        self._is_helper: Final = is_helper
         self._reports_result: Final = reports_result
         shared = {name for node in self._nodes if isinstance(node, ast.Global | ast.Nonlocal) for name in node.names}
         self._variables = {node.id for node in self._nodes if isinstance(node, ast.Name)} - shared
@@ -35,7 +43,7 @@ class Reporting:
         """A variable counts as only reported, until a statement of another kind turns out to read it."""
         loads = [node for node in self._nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)]
         while True:
-            reported = {part for node in self._nodes if self._only_reports(node) for part in _plain_parts(node)}
+            reported = {part for node in filter(self._only_reports, self._nodes) for part in self._plain_parts(node)}
             used = self._variables & {load.id for load in loads if load not in reported}
             if not used:
                 return reported
@@ -44,6 +52,8 @@ class Reporting:
     def _only_reports(self, statement: ast.AST) -> bool:
         match statement:
             case ast.Expr(ast.Call(ast.Name("print"))):
+                return True
+            case ast.Expr(ast.Call() as call) if self._passes_to_helper(call):
                 return True
             case ast.Expr(ast.Call(ast.Attribute(owner, method) as called)):
                 is_log_call = method in _LOG_METHODS and ast.unparse(owner) != "self"
@@ -56,19 +66,21 @@ class Reporting:
                 return self._reports_result
         return False
 
+    def _passes_to_helper(self, call: ast.Call) -> bool:
+        return bool(call.args or call.keywords) and self._is_helper(ast.unparse(call.func).split("."))
 
-def _plain_parts(node: ast.AST) -> Iterator[ast.expr]:
-    """The expressions within a node, except for those that may keep a value, as `self.add(value)` does."""
-    if isinstance(node, ast.NamedExpr):
-        return
-    if isinstance(node, ast.Call) and getattr(node.func, "attr", "") not in _LOG_METHODS:
-        has_arguments = node.args or node.keywords
-        if has_arguments and _leading_names(node.func)[:1] == ["self"]:
+    def _plain_parts(self, node: ast.AST) -> Iterator[ast.expr]:
+        """The expressions within a node, except for those that keep a value, as `self.items.append(value)` does."""
+        if isinstance(node, ast.NamedExpr):
             return
-    if isinstance(node, ast.expr):
-        yield node
-    for child in ast.iter_child_nodes(node):
-        yield from _plain_parts(child)
+        if isinstance(node, ast.Call) and getattr(node.func, "attr", "") not in _LOG_METHODS:
+            has_arguments = node.args or node.keywords
+            if has_arguments and _leading_names(node.func)[:1] == ["self"] and not self._passes_to_helper(node):
+                return
+        if isinstance(node, ast.expr):
+            yield node
+        for child in ast.iter_child_nodes(node):
+            yield from self._plain_parts(child)
 
 
 def _leading_names(node: ast.expr) -> list[str]:

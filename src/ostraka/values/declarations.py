@@ -24,6 +24,7 @@ class DeclaredField(NamedTuple):
     types: Types
     default: Any = None  # None also if it has no constant default.
     factory: Any = None  # The function that gives its default.
+    is_required: bool = False
 
     @property
     def has_factory(self) -> bool:
@@ -98,21 +99,25 @@ def _declared_fields(kind: Any) -> Iterator[tuple[str, DeclaredField]]:
             if not info.exclude:
                 default = None if info.is_required() or info.default_factory else info.default
                 types = types_of(info.annotation)
-                yield name, DeclaredField(name, info.annotation, types, default, info.default_factory)
+                yield (
+                    name,
+                    DeclaredField(name, info.annotation, types, default, info.default_factory, info.is_required()),
+                )
         return
     details: dict[str, Any] = getattr(kind, "__dataclass_fields__", {})
     if issubclass(kind, msgspec.Struct) and hints_of(kind):
         details = {field.name: field for field in msgspec.structs.fields(kind)}
     for name in field_names(kind) or ():
         detail, annotation = details.get(name), hints_of(kind).get(name, Any)
-        default = getattr(detail, "default", None)
-        is_missing = default is dataclasses.MISSING or default is msgspec.NODEFAULT or default is msgspec.UNSET
+        default, factory = getattr(detail, "default", None), getattr(detail, "default_factory", None)
+        is_missing = default is dataclasses.MISSING or default is msgspec.NODEFAULT
         field = DeclaredField(
             getattr(detail, "encode_name", name),
             annotation,
             types_of(annotation),
-            None if is_missing else default,
-            factory=getattr(detail, "default_factory", None),
+            None if is_missing or default is msgspec.UNSET else default,
+            factory,
+            is_required=is_missing and not callable(factory),
         )
         yield name, field
 

@@ -251,6 +251,23 @@ def test_a_bound_between_two_dates_includes_neither(client, indexes):
 
 
 @in_one_keyspace
+@pytest.mark.parametrize("day", [date(2026, 3, 2), "2026-03-02"])
+def test_a_datetime_takes_a_date_only_where_the_day_and_its_midnight_agree(client, day):
+    row_class = make_dataclass("Visit", [("id", int), ("at", datetime | None)])
+    visits = client.collection("visits", row_class, key="id", indexes=["at"])
+    visits.put_many(row_class(n, datetime(2026, 3, n, 12)) for n in (1, 2, 3))
+    for condition in (between(date(2026, 3, 1), day), at_most(day), after(day), day, one_of([None, day])):
+        with pytest.raises(ValueError, match=r"at is a datetime.*at_least.*before"):
+            visits.where(at=condition).delete()
+    for use in (visits.count, visits.delete_many):
+        with pytest.raises(ValueError, match="at is a datetime"):
+            use(index="at", prefix=day)
+    conditions = (before(day), at_least(day), between(day, datetime(2026, 3, 3)), after(datetime(2026, 3, 2)))
+    assert [ids(visits.where(at=condition)) for condition in conditions] == [[1], [2, 3], [2], [2, 3]]
+    assert (visits.count(index="at", start=day), visits.count(index="at", end=day)) == (2, 1)
+
+
+@in_one_keyspace
 @pytest.mark.parametrize("indexes", [[], ["due"]])
 def test_a_range_has_only_values_of_its_kind(client, indexes):
     row_class = make_dataclass("Task", [("id", int), ("due", timedelta | int | None)])
@@ -276,6 +293,49 @@ def test_a_missing_field_has_the_value_that_the_class_gives_it(client, indexes):
     assert ids(items.where(rank=after(4))) == ids(items.where(label="none")) == ids(items.where(tags="old")) == [1]
     assert ids(items.where().order_by("label")) == [2, 1]
     assert items.where(label=after("b")).delete() == 1
+
+
+@dataclass
+class Line:
+    sku: str | None
+
+
+@in_one_keyspace
+@pytest.mark.parametrize("is_indexed", [False, True])
+@pytest.mark.parametrize(
+    ("name", "kind", "stored", "with_none"),
+    [
+        ("added", int | None, "", None),
+        ("added.sku", Line | None, "", None),
+        ("added.sku", Line, ', "added": {}', Line(None)),
+        ("added.sku", list[Line], ', "added": [{"sku": "a"}, {}]', [Line(None)]),
+    ],
+)
+def test_a_missing_field_without_a_default_is_not_none(client, is_indexed, name, kind, stored, with_none):
+    client.put("items/@row/p500:1#", f'{{"id": 1{stored}}}')
+    new_class = make_dataclass("Item", [("id", int), ("added", kind), ("note", str | None, field(default=None))])
+    items = client.collection("items", new_class, key="id", indexes=[name, "note"] if is_indexed else [])
+    for condition in (None, one_of([None, 7])):
+        items.put(new_class(2, with_none))
+        selection = items.where({name: condition})
+        assert (selection.count(), ids(selection), ids(selection.order_by("note"))) == (1, [2], [2])
+        assert selection.delete() == 1
+    if is_indexed:
+        items.put(new_class(2, with_none))
+        assert items.count(index=name, prefix=None) == items.delete_many(index=name, prefix=None) == 1
+    assert items.where(note=None).count() == items.where(note=None).delete() == 1, "this one has a default"
+
+
+@in_one_keyspace
+def test_a_row_is_not_deleted_by_a_default_that_the_class_has_lost(client):
+    client.put("items/@row/p500:1#", '{"id": 1, "shop": "a"}')
+    fields, indexes = [("id", int), ("shop", str)], ["rank", ("shop", "rank")]
+    old_class = make_dataclass("Item", [*fields, ("rank", int, field(default=5))])
+    client.collection("items", old_class, key="id", indexes=indexes).build_indexes()
+    items = client.collection("items", make_dataclass("Item", [*fields, ("rank", int)]), key="id", indexes=indexes)
+    assert items.where(rank=5).delete() == items.where(rank=before(9)).delete() == 0
+    assert items.delete_many(index="rank", prefix=5) == items.delete_many(index="rank", end=9) == 0
+    assert items.delete_many(index="shop", prefix="a") == 1
 
 
 @in_one_keyspace

@@ -223,6 +223,10 @@ class BulkDelete(_Bulk, Generic[Row]):
         if index is None:
             return self._is_certain(key, row)
         if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
+            compared = self._plan.ranges.fields[: self._plan.ranges.compared_count]
+            needed = [field.stored for field in compared if field.may_lack_value]
+            if lacks_field(row, needed) and not self._collection._reader.fits(key, row):
+                return False
             row = await self._indexes.complete_row(t, key) or row
         try:
             entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), row)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
-from ostraka.client.collections.keys import _encode, encode_key, has_zone, in_order, json_type
+from ostraka.client.collections.keys import NULL, _encode, encode_key, has_zone, in_order, json_type
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.collections.zones import require_zone
@@ -95,9 +95,11 @@ class FieldTest(NamedTuple):
 
     @property
     def is_exact(self) -> bool:
-        """False if its range of keys may have values of another kind, such as text among the dates of a union."""
+        """False if its keys may belong to other rows: with text among the dates of a union, or without the field."""
+        if self.values is not None:
+            return not (NULL in self.values and self.field.may_lack_value)
         is_text = self.field.number_of or self.low.startswith(b"s")
-        return self.values is not None or not is_text or len(self.field._classes) == 1
+        return not is_text or len(self.field._classes) == 1
 
     def holds(self, values: Sequence[Any], is_deletion: bool = False) -> bool:
         """True if one of these JSON values fulfills it. Raises ZoneMismatch."""
@@ -150,6 +152,7 @@ def _spellings(field: SearchField, value: Any) -> list[bytes]:
             f"{field.name} can't be compared with a whole {type(value).__name__}: give one value, or one_of(values), "
             "or a function of the row"
         )
+    field.refuse_day(value)
     try:
         return spellings([field], (value,))
     except ValueError:
@@ -172,6 +175,9 @@ def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> Fiel
             f"{field.name}={condition} has a bound that can't be compared with this field: "
             "give a value of its declared type, or a function of the row"
         )
+    is_edge_after_value = bound.is_included == bound.is_upper  # As with `at_most` and `after`.
+    if is_edge_after_value:
+        field.refuse_day(bound.value)
     rounded = field.rounded_up(bound.value)
     form = field.stored_form(rounded, is_bound=True)
     _require_key_value(field, form)
@@ -179,7 +185,7 @@ def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> Fiel
     rank = _rank(field, encoded)
     # A bound that was rounded up, such as noon for a date, lies before this rank. No value equals it.
     is_value = rounded is bound.value or encoded == field.encode(bound.value)
-    edge = prefix_end(rank) if is_value and bound.is_included == bound.is_upper else rank
+    edge = prefix_end(rank) if is_value and is_edge_after_value else rank
     # The range ends with the values of the bound's type. So None is never in it.
     first, end = _NUMBERS if json_type(rank) == b"n" else (rank[:1], prefix_end(rank[:1]))
     low, high = (first, edge) if bound.is_upper else (edge, end)

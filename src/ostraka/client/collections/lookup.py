@@ -284,8 +284,12 @@ class Lookup(Generic[Row]):
             f for f in fields if (f.stored.path or f.stored.name not in document) and lacks_field(data, [f.stored])
         ]
         if lacking:
-            with suppress(ValueError):  # It does not fit the class, so the declared defaults count, as in an index.
+            try:
                 completed = node_of((await reader.row(key, data or b"", t))[0], deep=True).json
+            except ValueError:  # It does not fit the class, so only declared defaults count.
+                without_default = [field for field in lacking if field.may_lack_value]
+                values |= {field: [value for value in values[field] if value is not None] for field in without_default}
+            else:
                 values |= {field: _values_in(field, completed) for field in lacking}
         return values
 

@@ -193,7 +193,7 @@ class Planner:
         for test in best.equal:
             prefixes = [(*prefix, value) for prefix in prefixes for value in sorted(test.values or ())]
         ranges = ValueRanges(self._base_of(best.index), best.fields, prefixes, best.bounded, query.order is not None)
-        decided = [*best.equal, best.bounded] if best.bounded and best.bounded.is_exact else best.equal
+        decided = [test for test in (*best.equal, best.bounded) if test is not None and test.is_exact]
         filters = [test for test in query.tests if test not in decided]
         repeats_rows = any(field.is_multi for field in _varying(best.fields, best.equal))
         sorted_by = () if best.has_order else self._deciding(query.order or (), query)
@@ -269,8 +269,13 @@ class Planner:
             refuse_unnamed_fields(keywords, fields, [source.fields[0].name for source in self._sources[:-1]])
         else:
             refuse_idle_bounds(keywords, fields, ranges)
+        filters = []
+        for field, value in zip(fields, prefix if isinstance(prefix, tuple) else (prefix,), strict=False):
+            field.refuse_day(value)
+            if value is None and field.may_lack_value:
+                filters.append(field_test(field, None))
         repeats_rows = list_field is not None and any(field.is_multi for field in fields[ranges.fixed_count :])
-        return Plan(index, ranges, keywords.get("reverse", False), repeats_rows)
+        return Plan(index, ranges, keywords.get("reverse", False), repeats_rows, filters=filters)
 
     def _source_for(self, names: Names) -> _Source:
         """The index or the key that begins with these fields. They must include its list: see `_best_path`."""

@@ -63,6 +63,7 @@ class Ranges:
 
     _bounds: list[tuple[bytes, bytes]]  # The ranges of the selected ranks, in order.
     _to_sort: list[tuple[bytes, bytes]]  # The stored keys that the client must read, if a field is ranked.
+    compared_count: int  # The number of first fields that have a value or a bound.
     has_values: bool
     time_bounds: Sequence[TimeBound]
 
@@ -177,7 +178,7 @@ class ValueRanges(Ranges):
         fixed_count = len(prefixes[0]) if prefixes else 0
         super().__init__(base, fields, fixed_count, bounded is not None)
         self._prefixes: Final = prefixes
-        self.compared_count: Final = fixed_count + (bounded is not None)
+        self.compared_count = fixed_count + (bounded is not None)
         self._deciding_count: Final = max(self.compared_count, fixed_count + is_ordered, 1)
         self.has_values = self.compared_count > 0
         self.time_bounds = ()
@@ -222,6 +223,7 @@ class KeywordRanges(Ranges):
             self._bounds = sorted(
                 (base + spelling, prefix_end(base + spelling)) for spelling in spellings(fields, prefix)
             )
+        self.compared_count = max([self.fixed_count, *map(len, self._bound_values)])
         self._exact_bounds: Final = self._bounds  # Without `assume_default`.
         self.time_bounds = [
             time for bound in (start, end) if bound is not None for time in self._times_in(bound, self.fixed_count)

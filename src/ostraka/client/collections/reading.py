@@ -208,7 +208,7 @@ class RowReader(Generic[Row]):
                 repairs = {}
             if search.null_position is None:  # A mark is removed even if its row stays as it is.
                 # But only its mark leads to a row without a list, so it stays until a class can read the row.
-                kept = {row.key for row in rows if index.has_path and not self._fits(row)}
+                kept = {row.key for row in rows if index.has_path and not self.fits(*row)}
                 repairs = {key: repairs.get(key, {}) for key in keys if key not in kept}
                 has_unfit_rows |= bool(kept)
             has_unfit_rows |= any(row.key not in repairs and lacks_field(row.value, null_field) for row in rows)
@@ -226,9 +226,10 @@ class RowReader(Generic[Row]):
             self._indexes.unrepairable[search] = Unrepairable(entries, t._snapshot)
         return True
 
-    def _fits(self, row: _StoredRow) -> bool:
+    def fits(self, key: bytes, data: bytes) -> bool:
+        """True if the class can read this row."""
         try:
-            self._type.read(row.key, row.value)
+            self._type.read(key, data)
         except ValueError:
             return False
         return True

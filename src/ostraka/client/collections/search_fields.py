@@ -89,6 +89,8 @@ class SearchField:
         # Even a required field can be None, through another version of the class. But if the class computes it, null
         # in an entry stands for a value that no reader has stored yet.
         self.null_means_none: Final = self.is_optional or not self.may_be_computed
+        # A row that lacks this field, and does not fit the class, may have no value for it. Its entry still has one.
+        self.may_lack_value: Final = declared.is_required or declared.has_factory or bool(self.stored.path)
 
     def require_indexable(self) -> None:
         """Raise ValueError if a key or index can't have this field."""
@@ -101,6 +103,14 @@ class SearchField:
             raise ValueError(f'{self.name} has whole records: name one of their fields, as in "{self.name}.a"')
         if self.stored.path and re.search("[/,]|:unique$", self.stored.name):  # The name is a part of each entry.
             raise ValueError(f"the name of an index can't have a slash or a comma, or end with :unique: {self.name!r}")
+
+    def refuse_day(self, value: Any) -> None:
+        """Raise ValueError for a date as a value of a datetime. It may mean the whole day, or only its midnight."""
+        if self.stored.kind == "time" and _is_day(value):
+            raise ValueError(
+                f"{self.name} is a datetime, so {value} may mean that day or its midnight: give a datetime, or select "
+                f"whole days with where({self.name}=at_least(first_day)).where({self.name}=before(day_after_last))"
+            )
 
     def encode(self, value: Any) -> bytes:
         """A search value as a part of a key. Raises ValueError."""
@@ -246,6 +256,13 @@ def _is_record(value: Any) -> bool:
     return type(value) not in SCALARS and (
         is_model(type(value)) or is_dataclass(value) or isinstance(value, msgspec.Struct)
     )
+
+
+def _is_day(value: Any) -> bool:
+    """True for a date without a time, and for its text."""
+    with suppress(TypeError, ValueError):
+        return bool(date.fromisoformat(_plain(value)))
+    return False
 
 
 def _partial_model(model: Any, fields: dict[str, Any]) -> Any:

@@ -16,13 +16,19 @@ from ostraka.values.declarations import fields_of, is_model, is_table
 from ostraka.values.differences import parts_of
 from ostraka.values.shapes import get_field, set_field
 from ostraka.values.typed_json.aliases import AliasedInput
+from ostraka.values.typed_json.relationships import mark_unloaded, refuse_lost_relationships
 
 
 def load_columns(value: Any) -> None:
-    """Let SQLAlchemy load the columns that have expired at a commit. pydantic would omit them."""
+    """Let SQLAlchemy load the columns that have expired at a commit. pydantic would omit them.
+
+    Raises ValueError if these columns lack a relationship that is set.
+    """
     for record in parts_of(value):
-        for name in fields_of(type(record)) or () if is_table(type(record)) else ():
-            get_field(record, name, None)
+        if is_table(type(record)):
+            for name in fields_of(type(record)) or ():
+                get_field(record, name, None)
+            refuse_lost_relationships(record)
 
 
 def validate_tables(value: Any) -> None:
@@ -30,6 +36,7 @@ def validate_tables(value: Any) -> None:
     for record in parts_of(value):
         if is_table(type(record)):
             _validate(record)
+            mark_unloaded(record)
 
 
 def convert_tables(value: Any) -> None:
@@ -37,6 +44,7 @@ def convert_tables(value: Any) -> None:
     for record in parts_of(value):
         if is_table(type(record)):
             _convert(record)
+            mark_unloaded(record)
 
 
 def is_pydantic_dataclass(kind: Any) -> bool:

@@ -1,0 +1,59 @@
+"""The check that a collection enforces the constraints that a class of SQLModel declares.
+
+Each table must declare a primary key, and its relationships need foreign keys. So these two say nothing about the
+collection, and are ignored.
+
+Evidence: tests/client/collections/test_sql_declarations.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from importlib import import_module
+from typing import Any
+
+
+def require_enforced(row_class: Any, unique_fields: Sequence[Sequence[str]]) -> None:
+    """Raise ValueError for a constraint that would not hold. `unique_fields`: the key, and each unique index."""
+    if not hasattr(row_class, "__sqlmodel_relationships__"):
+        return
+    for names in (*_unique_fields(row_class), *_table_constraints(row_class)):
+        if names is None:
+            raise ValueError(
+                f"{row_class.__name__} has a constraint in SQL, which a collection can't enforce: check or normalize "
+                "the values in a validator, and give the collection a class without this constraint"
+            )
+        if not any(set(names).issuperset(fields) for fields in unique_fields):
+            raise ValueError(
+                f"{row_class.__name__} declares {' with '.join(names)} as unique, but the collection would store "
+                f"duplicates: add unique({', '.join(map(repr, names))}) to indexes=[…]"
+            )
+
+
+def _unique_fields(row_class: Any) -> Iterator[list[str]]:
+    """The fields that are unique by themselves. A class without `table=True` can declare them, too."""
+    for name, info in row_class.model_fields.items():
+        for options in (info, *info.metadata):
+            keywords = getattr(options, "sa_column_kwargs", None)
+            owners = (options, getattr(options, "sa_column", None))
+            is_keyword = isinstance(keywords, dict) and keywords.get("unique")
+            if is_keyword or any(getattr(owner, "unique", None) is True for owner in owners):
+                yield [name]
+
+
+def _table_constraints(row_class: Any) -> Iterator[list[str] | None]:
+    """The fields of each unique constraint of the table. None: a constraint has an expression."""
+    sql = import_module("sqlalchemy")
+    if (table := getattr(row_class, "__table__", None)) is None:
+        declared, fields = getattr(row_class, "__table_args__", ()), {name: name for name in row_class.model_fields}
+    else:
+        of_columns = [constraint for column in table.columns for constraint in column.constraints]
+        declared = [*table.constraints, *table.indexes, *of_columns]
+        fields = {column.name: name for name, column in row_class.__mapper__.columns.items()}
+    for constraint in declared:
+        if isinstance(constraint, sql.CheckConstraint) and not constraint._type_bound:  # Such as that of an enum.
+            yield None
+        elif isinstance(constraint, sql.UniqueConstraint) or (isinstance(constraint, sql.Index) and constraint.unique):
+            parts = getattr(constraint, "expressions", None) or constraint.columns or constraint._pending_colargs
+            columns = [part.name if isinstance(part, sql.Column) else str(part) for part in parts]
+            yield [fields[column] for column in columns] if fields.keys() >= set(columns) else None

@@ -5,9 +5,11 @@ Follows:  FoundationDB's decorator of the same name: a function that is given a 
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from ostraka.client.connections.calls import Calls
@@ -20,6 +22,9 @@ if TYPE_CHECKING:
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result", covariant=True)
 AnyTransaction = TypeVar("AnyTransaction", contravariant=True)
+
+# No context variable: the tasks and threads that a function starts would inherit it.
+_running: Final[set[tuple[Calls, object]]] = set()
 
 
 class Transactional(Protocol[AnyTransaction, Arguments, Result]):
@@ -67,12 +72,35 @@ class TransactionParameter:
         return *args[: self._position], transaction, *args[self._position :]
 
 
+@contextmanager
+def running_function(calls: Calls) -> Iterator[None]:
+    """Note that this task or thread runs a function of this client."""
+    caller = calls, _task_or_thread()
+    is_outermost = caller not in _running
+    try:
+        _running.add(caller)
+        yield
+    finally:
+        if is_outermost:
+            _running.discard(caller)
+
+
+def is_in_function(calls: Calls) -> bool:
+    """True if this task or thread runs a `transactional` function of this client."""
+    return bool(_running) and (calls, _task_or_thread()) in _running
+
+
+def _task_or_thread() -> object:
+    return (asyncio._get_running_loop() and asyncio.current_task()) or threading.current_thread()
+
+
 async def run_joined(transaction: AsyncTransaction, function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
     """Run a function as a part of a transaction. If it raises, discard its writes."""
     savepoints = transaction._savepoints
     savepoint = savepoints.begin(has_threads=False)
     try:
-        result = await function()
+        with running_function(transaction._calls):
+            result = await function()
     except BaseException:
         savepoint.has_failed = True
         savepoints.roll_back(savepoint)
@@ -92,7 +120,8 @@ def run_joined_blocking(transaction: Transaction, function: Callable[[], Any]) -
 
     savepoint = savepoints.begin(has_threads=True)
     try:
-        result = function()
+        with running_function(transaction._wrapped._calls):
+            result = function()
     except BaseException:
         savepoint.has_failed = True
         with suppress(OstrakaError):  # The client is closed, so nothing commits.

@@ -35,9 +35,10 @@ from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.transactional import is_in_function
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.watch import Bookmark
-from ostraka.errors import AlreadyExists, Conflict
+from ostraka.errors import AlreadyExists, Conflict, Refused
 from ostraka.model import key_layouts
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.rules import ValueRule
@@ -181,6 +182,7 @@ class AsyncCollection(Generic[Row]):
         return bulk.done
 
     def _bulk_write(self, replaces: bool) -> BulkWrite[Row]:
+        self._refuse_bypass()
         return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None, replaces=replaces)
 
     @_awaited
@@ -279,6 +281,7 @@ class AsyncCollection(Generic[Row]):
         return bulk.done
 
     def _bulk_delete(self, keywords: RangeKeywords) -> BulkDelete[Row]:
+        self._refuse_bypass()
         return BulkDelete(self, Lookup(self, self._planner.plan_range(keywords, deletes=True)))
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
@@ -394,6 +397,14 @@ class AsyncCollection(Generic[Row]):
         rewrite = Rewrite(self._type, self._indexes, function, old_class, remove, converter)
         return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
 
+    def _refuse_bypass(self) -> None:
+        """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
+        if self._transaction is None and is_in_function(self._client._calls):
+            raise Refused(
+                f"{self.name} was not changed, since this write is in a transactional function, but not in its "
+                "transaction: add .within(t). If it must survive a rollback, make it after the function"
+            )
+
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
 
@@ -412,6 +423,7 @@ class AsyncCollection(Generic[Row]):
         if self._transaction is not None:
             await to_loop()
             return await self._change(change, [(key, data)])
+        self._refuse_bypass()
         if guarded := await self._guarded.attempt(change, self._indexes.row_prefix + key, is_new):
             return guarded[0]
 
@@ -499,6 +511,7 @@ class AsyncSelection(Generic[Row]):
     def _bulk_delete(self, wrap: Wrap | None = None) -> BulkDelete[Row]:
         if not (self._query.tests or self._query.functions):
             raise ValueError("nothing was deleted, since the selection has no condition: to remove all, call drop()")
+        self._rows._refuse_bypass()
         return BulkDelete(self._rows, self._lookup(wrap, is_ordered=False))
 
     def _lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:

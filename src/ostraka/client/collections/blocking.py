@@ -186,6 +186,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
         Raises AlreadyExists if another row has its unique values.
         """
+        self._wrapped._refuse_bypass()
         self._wrapped._type.load(row)
         _read(self._thread, self._wrapped.put(row))
 
@@ -220,6 +221,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
+        self._wrapped._refuse_bypass()
         self._wrapped._type.load(row)
         _read(self._thread, self._wrapped.insert(row))
 
@@ -229,11 +231,13 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
         ValidationError is the `__cause__` of the ValueError.
         """
+        self._wrapped._refuse_bypass()
         self._wrapped._type.load(fields)
         return _read(self._thread, self._wrapped.update(key, **fields))
 
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
+        self._wrapped._refuse_bypass()
         return _read(self._thread, self._wrapped.delete(key))
 
     def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:

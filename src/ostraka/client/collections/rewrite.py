@@ -68,7 +68,8 @@ class Rewrite(Generic[Row]):
         while True:
             rows = self._step_rows
             try:
-                progress = await client.transactional(self._step)(key)
+                # Not `transactional`: the function gets no transaction, so it may write to other collections.
+                progress = await client._transact(partial(self._step, key=key))
             except TooLarge:
                 if rows == 1:
                     raise

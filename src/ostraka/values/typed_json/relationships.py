@@ -15,7 +15,7 @@ from typing import Any
 
 def refuse_lost_relationships(record: Any) -> None:
     """Raise ValueError if the program has set a relationship that the table's own columns don't have."""
-    for name, foreign_key in _relationships(type(record)).items():
+    for name, foreign_key in _relationships(record.__class__).items():
         if name not in vars(record):
             continue
         state, related = record._sa_instance_state, vars(record)[name]
@@ -36,7 +36,7 @@ def refuse_lost_relationships(record: Any) -> None:
 
 def mark_unloaded(record: Any) -> None:
     """Let the relationships of a decoded table raise ValueError when they are read."""
-    if relationships := _relationships(type(record)):
+    if relationships := _relationships(record.__class__):
         record._sa_instance_state.callables = {
             name: partial(_load, name)
             for name, foreign_key in relationships.items()

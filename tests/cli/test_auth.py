@@ -25,7 +25,6 @@ pytestmark = [pytest.mark.medium, pytest.mark.real("etcd's server and tools")]
 
 ETCDCTL = Path(ETCD[0]).with_name("etcdctl")
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "300", "--log-level", "error")
-PAGE = Path(__file__).parents[2] / "docs/reference/cli.md"
 Command = Callable[..., tuple[int, str]]
 
 
@@ -98,15 +97,6 @@ def test_the_output_is_that_of_etcdctl(secured: list[str], ours: Command) -> Non
         code, shown = ours(*command.split())
         revision = re.compile(r"AuthRevision: \d+")
         assert (code, revision.sub("", shown)) == (0, revision.sub("", done.stdout)), command
-
-
-def test_the_example_of_the_documentation_works(ours: Command) -> None:
-    example = PAGE.read_text().split("## Users and permissions\n")[1].split("\n\n")[1]
-    for line in example.splitlines():
-        code, shown = ours(*line.split()[1:])
-        assert code == 0, f"{line}: {shown}"
-    for command in ("user delete root", "user delete ada", "role delete root", "role delete jobs"):
-        assert ours(*command.split())[0] == 0
 
 
 @pytest.fixture

@@ -33,7 +33,6 @@ ELSEWHERE = {
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
     "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py
     "docs/reference/buckets.md": r"",  # The same.
-    "docs/reference/cli.md": r"",  # tests/cli/test_auth.py
     "docs/use/embedding.md": r"ostraka serve ",  # tests/process/test_readme.py
     "docs/reference/consensus-library.md": r"python consensus_",  # tests/consensus/test_*_example.py
     "docs/reference/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py

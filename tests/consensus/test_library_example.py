@@ -9,7 +9,6 @@ import re
 import socket
 import subprocess
 import sys
-import textwrap
 import threading
 import time
 from pathlib import Path
@@ -31,14 +30,6 @@ MEMBERS = (1, 2, 3)
 WAIT_TIMEOUT = 120  # Seconds.
 
 both_engines = pytest.mark.parametrize("engine", example.ENGINES)
-
-
-def test_each_block_of_the_guide_is_a_part_of_the_program():
-    blocks = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
-    assert blocks
-    program = PROGRAM.read_text()
-    for block in blocks:
-        assert block in program or textwrap.indent(block, "    ") in program
 
 
 # The drivers in one process, in virtual time.

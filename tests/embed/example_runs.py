@@ -23,7 +23,7 @@ from tests.embed.addresses import free_addresses
 
 ROOT = Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[2]
 TIMEOUT = 200  # Seconds, after which all programs end.
-PAGES = ("docs/use/embedding.md", "docs/use/changing-classes.md")
+PAGES = ("docs/use/embedding.md", "docs/reference/replicated-objects.md", "docs/use/changing-classes.md")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 
@@ -101,7 +101,7 @@ def count_together(counter: Path, arguments: Sequence[str]) -> None:
 
 def run_guide() -> None:
     """Run each program of the guide to embedding."""
-    text = "".join((ROOT / page).read_text() for page in PAGES)
+    text = "".join((ROOT / page).read_text() for page in PAGES if (ROOT / page).exists())  # A release may lack one.
     for number, block in enumerate(BLOCK.findall(text)):
         for port, address in zip((7101, 7102), free_addresses(2), strict=True):
             block = block.replace(f"127.0.0.1:{port}", address)

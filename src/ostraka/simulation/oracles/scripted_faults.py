@@ -1,5 +1,8 @@
 """The oracle of runs with scripted faults: no wrong reply once nodes have met, and no last copy is deleted.
 
+Two seconds after nodes connect, reads must show whole transactions, and everything that was read or acknowledged since.
+The last flushed copy of a sharded write is never deleted. Clones and new addresses alone lose no acknowledged write.
+
 Each transaction appends its own mark, such as `<17>`, to two keys. So a value shows its whole history.
 """
 

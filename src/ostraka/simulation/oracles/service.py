@@ -2,7 +2,7 @@
 
 With one degraded node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are
 equally slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
-crosses a thin link about once, at nearly its full speed.
+crosses a thin link about once, at nearly its full speed. The bounds are for clusters that tolerate a failed member.
 
 Evidence: tests/simulation/faults/test_sustained_faults.py.
 """

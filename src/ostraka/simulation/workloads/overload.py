@@ -2,6 +2,8 @@
 
 The careless program sends one kind of request to one member, at four times the rate at which that can do its work.
 The seed chooses the kind. With faults, or with a limit for the careless calls, the run checks only what all runs check.
+
+The constants bound the delays and the throughput. Lists must also stop when their caller stops. No faults are drawn.
 """
 
 from __future__ import annotations

@@ -24,11 +24,14 @@ from .catalogue import CATALOGUES, ROOT, Mutant, load
 DEFAULT_SEEDS = 20
 """Seeds to try with the simulator if the catalogue does not require it to find the mutant. Only for the report."""
 
-TRIAL_TIMEOUT = 240
-"""Seconds for one mutant. A test or a simulation that does not end has found nothing."""
+TRIAL_CPU_SECONDS = 240
+"""The limit for one mutant. A test or a simulation that does not end has found nothing."""
 
-MIX_SEED_TIMEOUT = 4
+MIX_SEED_CPU_SECONDS = 4
 """Further seconds for each seed of the workload mix, whose runs take longer."""
+
+MAX_SLOWDOWN = 10
+"""A trial that only waits is ended after this multiple of its CPU seconds."""
 
 
 @dataclass
@@ -65,13 +68,14 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
     """Apply the mutant, and run its tests and the simulator."""
     began = time.monotonic()
     seeds = (mutant.seeds or DEFAULT_SEEDS) if simulator else 0
-    timeout = TRIAL_TIMEOUT + (MIX_SEED_TIMEOUT * seeds if mutant.workload == "mix" else 0)
+    cpu_seconds = TRIAL_CPU_SECONDS + (MIX_SEED_CPU_SECONDS * seeds if mutant.workload == "mix" else 0)
     asked = json.dumps(
         {
             "engine": mutant.engine,
             "workload": mutant.workload,
             "tests": mutant.tests,
             "seeds": seeds,
+            "cpu_seconds": cpu_seconds,
             "faults": mutant.faults,
             "size": {"nodes": mutant.nodes, "data_nodes": mutant.data_nodes},
         }
@@ -87,14 +91,14 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
             command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         try:
-            said, wrong = process.communicate(timeout=timeout)
+            said, wrong = process.communicate(timeout=MAX_SLOWDOWN * cpu_seconds)
         except subprocess.TimeoutExpired:
             process.kill()
             said, wrong = process.communicate()
     seconds = time.monotonic() - began
     lines = [line for line in said.splitlines() if line.startswith('{"failed"')]
     if not lines:
-        return Verdict(mutant, [], seconds, trouble=f"its trial failed: {(wrong or said)[-1500:]}")
+        return Verdict(mutant, [], seconds, trouble=f"its trial failed: {(wrong or said)[-1500:] or 'it did not end'}")
     verdict = json.loads(lines[-1])
     if "seed" not in verdict and seeds and mutant.seeds:
         return Verdict(mutant, verdict["failed"], seconds, trouble=f"its simulation did not end: {wrong[-1500:]}")
@@ -122,7 +126,6 @@ def main() -> int:
     if options.draw:
         chosen = random.sample(chosen, min(options.draw, len(chosen)))
         print("to repeat: python -m tests.mutants", *(mutant.name for mutant in chosen), flush=True)
-    os.nice(10)
     began = time.monotonic()
     verdicts = []
     with ThreadPoolExecutor(os.cpu_count()) as pool:

@@ -1,7 +1,7 @@
 r"""One mutant's trial, in a process of its own that imports the mutated code: which tests fail, and which seed.
 
     PYTHONPATH=where/it/was/planted python -m tests.mutants.trial \
-        '{"engine": "raft", "workload": "registers", "tests": [...], "seeds": 40, "faults": []}'
+        '{"engine": "raft", "workload": "registers", "tests": [...], "seeds": 40, "faults": [], "cpu_seconds": 240}'
 
 The last line of its output is the verdict, as JSON.
 """
@@ -9,6 +9,7 @@ The last line of its output is the verdict, as JSON.
 from __future__ import annotations
 
 import json
+import resource
 import sys
 from contextlib import redirect_stdout
 from io import StringIO
@@ -43,7 +44,7 @@ def failing(tests: list[str]) -> list[str]:
     if not tests:
         return []  # Without arguments pytest would run all tests.
     watch = Watch()
-    options = ["-q", "--assert", "plain", "-p", "no:cacheprovider", "-p", "no:xdist", "--timeout", "60"]
+    options = ["-q", "--assert", "plain", "-p", "no:cacheprovider", "-p", "no:xdist"]
     with redirect_stdout(StringIO()) as said:
         pytest.main([*options, *tests], plugins=[watch])
     missing = [test for test in tests if test not in watch.run]
@@ -65,6 +66,7 @@ def first_failing_seed(engine: str, workload: str, seeds: int, kinds: list[str],
 
 def main() -> None:
     asked: dict[str, Any] = json.loads(sys.argv[1])
+    resource.setrlimit(resource.RLIMIT_CPU, (asked["cpu_seconds"],) * 2)  # A busy machine does not use this up.
     failed = failing(asked["tests"])
     sys.stdout.write(json.dumps({"failed": failed}) + "\n")  # Written now, because the simulator may never end.
     sys.stdout.flush()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import re
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from ostraka.harness.cluster import ClusterFailed
 from ostraka.harness.recording import Recording
 from ostraka.simulation import trace
 from ostraka.simulation.cluster.world import World
+from ostraka.testing import plugin
 from ostraka.testing.cluster import ClusterUnderTest
 from tests.process.children import has_ended
 from tests.process.conftest import STEADY
@@ -165,10 +167,9 @@ def test_a_shared_cluster_is_empty_and_healthy(ostraka_shared_cluster: ClusterUn
     assert not ostraka_shared_cluster.client().get_prefix("").kvs
 
 
-def test_a_shared_cluster_is_emptied_in_all_kinds_of_keyspace(_ostraka_session: ClusterUnderTest, request) -> None:
-    cluster = _ostraka_session
-    cluster.restart()
-    cluster.heal()
+def test_a_shared_cluster_is_emptied_in_all_kinds_of_keyspace(ostraka_cluster: ClusterUnderTest) -> None:
+    """It has its own cluster, so that its keyspace and its bucket never meet the faults of the other tests."""
+    cluster = ostraka_cluster
     flags = ["--endpoints", ",".join(cluster.endpoints), "--timeout", str(DURING_FAULTS)]
     assert main(["keyspace", "create", "orders", "--sharded", *flags]) == 0
     assert main(["bucket", "create", "visits", "--type", "counter", *flags]) == 0
@@ -176,7 +177,7 @@ def test_a_shared_cluster_is_emptied_in_all_kinds_of_keyspace(_ostraka_session: 
     visits = cluster.client(timeout=DURING_FAULTS).bucket("visits")
     orders.put("k", "v")
     visits.counter("k").add(1)
-    request.getfixturevalue("ostraka_shared_cluster")
+    inspect.unwrap(plugin.ostraka_shared_cluster)(cluster)
     assert orders.get("k") is None and not list(visits.scan())
 
 

@@ -57,6 +57,7 @@ def logs_by_gate():
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1200)  # It applies logs again for each gate.
 @replaces_compiled_code
 def test_a_stored_log_needs_each_gate(logs_by_gate):
     def is_needed(gate):

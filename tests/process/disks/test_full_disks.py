@@ -27,6 +27,7 @@ from ostraka.server.tasks.disk_space import (
     RECOVERED_FREE_BYTES,
     RESERVE_BYTES,
     RESERVE_FILE,
+    RESERVE_PER_BYTE,
     free_bytes,
 )
 from tests.conftest import CONSENSUS, size
@@ -62,14 +63,19 @@ def on_disks(tmp_path: Path, nodes: int, disk: int) -> Iterator[Cluster]:
                 pytest.skip("file systems can't be mounted here")
             mounted.append(node.data)
         cluster.start()
-        until(
-            lambda: all((node.data / RESERVE_FILE).exists() for node in cluster.nodes), "each has its reserve", cluster
-        )
+        until(lambda: all(map(reserve_bytes, cluster.nodes)), "each has its reserve", cluster)
         yield cluster
     finally:
         cluster.stop()
         for path in mounted:
             subprocess.run(["umount", "--lazy", str(path)], check=True)
+
+
+def reserve_bytes(node: MemberProcess) -> int:
+    try:
+        return (node.data / RESERVE_FILE).stat().st_size
+    except FileNotFoundError:
+        return 0
 
 
 def fill(node: MemberProcess, left: int) -> Path:
@@ -179,12 +185,15 @@ def test_a_node_on_a_full_disk_uses_its_reserve(small: Cluster, count: int) -> N
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="it needs four members")
 @pytest.mark.parametrize("values", [2, 60])
 def test_the_reserve_keeps_up_with_a_burst_of_writes(tmp_path: Path, values: int) -> None:
-    """The member is killed after its last reply, and another program takes all space."""
+    """The member is killed after the burst, and another program takes all space."""
     with on_disks(tmp_path, 1, FULL_SCALE_BYTES) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         [node], value = cluster.nodes, os.urandom(100_000)
-        assert (node.data / RESERVE_FILE).stat().st_size < 5_000_000
+        assert reserve_bytes(node) < 5_000_000
         for number in range(values):
             client.put(f"k{number}", value)
+        # A thread extends the file whenever the log has grown by a quarter. Replies don't wait for that thread.
+        due = RESERVE_PER_BYTE * values * len(value) * 4 // 5
+        until(lambda: reserve_bytes(node) >= due, "the reserve has grown", cluster)
         node.kill()
         fill(node, 0)
         cluster.launch(node)

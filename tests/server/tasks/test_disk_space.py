@@ -16,6 +16,7 @@ from ostraka.database.commands import VERSION_12, ClusterVersion, Put, SetAlarm,
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
+from ostraka.node.durable_log import MIN_GROWTH_BYTES
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.disk_space import (
     MIN_FREE_BYTES,
@@ -28,7 +29,7 @@ from ostraka.sharding.commands import Drop, Freeze, KeyRange
 from ostraka.sharding.recovery import propose
 from tests.server.scripted import ME, World
 from tests.server.sharded import ShardedWorld
-from tests.sharding.local_keyspace import LEFT
+from tests.sharding.local_keyspace import LEFT, LocalKeyspace
 
 PUT, DELETE, TXN, COMPACT = (f"/etcdserverpb.KV/{name}" for name in ("Put", "DeleteRange", "Txn", "Compact"))
 ALARM, STATUS = "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"
@@ -336,6 +337,13 @@ def test_the_reserve_follows_the_log_between_two_checks(free, grows):
     scene.free, scene.keep = free, lambda: kept.append(True)
     scene.world.member.host.log.on_growth()
     assert bool(kept) == grows
+
+
+def test_the_log_reports_its_growth_before_the_write_is_answered():
+    keyspace, reports = LocalKeyspace(), []
+    keyspace.host.log.on_growth = lambda: reports.append(True)
+    keyspace.run(keyspace.coordinator.execute(Put(b"k", bytes(MIN_GROWTH_BYTES))))
+    assert reports
 
 
 @pytest.mark.parametrize(("used", "compactions"), [(40, 0), (60, 1), (110, 1)])

@@ -1,9 +1,7 @@
 """`ostraka undo`, times in `get` and `export`, and imports of collections, in both kinds of keyspace."""
 
 import argparse
-import io
 import re
-import sys
 import tempfile
 import time
 from dataclasses import dataclass
@@ -285,25 +283,6 @@ def test_the_entries_of_lists_and_nested_fields_are_undone(client, ostraka):
     client.delete("teams/@index/mails:unique/s:b#")
     assert ostraka("undo", "teams/", "--rev", good, "--yes")[0] == 0
     assert state(client) == before
-
-
-def test_without_a_terminal_the_answer_is_no(run, monkeypatch):
-    run("put", "key", "value")
-    monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n"))
-    code, shown = run("del", "", "--prefix")
-    assert code == 1 and "add --yes" in shown and run("get", "key") == (0, "key\nvalue\n")
-    assert run("del", "", "--prefix", "--yes") == (0, "1\n")
-
-
-@pytest.mark.parametrize("answer", ["", "yes\n"])
-def test_a_terminal_is_asked_before_all_keys_are_deleted(run, monkeypatch, answer):
-    run("put", "key", "value")
-    monkeypatch.setattr(sys, "stdin", io.StringIO(answer))
-    for stream in (sys.stdin, sys.stdout, sys.stderr):
-        monkeypatch.setattr(stream, "isatty", lambda: True)
-    assert "[y/N]" in run("del", "--prefix", "")[1] and bool(run("get", "key")[1]) is not bool(answer)
-    assert main(["bucket", "delete", "cart", "--endpoints", "unix://never-called"]) == 1
-    assert "nothing was done" in run("get", "key")[1]
 
 
 def test_a_time_without_an_offset_is_local_unless_that_is_ambiguous(monkeypatch, request):

@@ -350,6 +350,24 @@ def test_a_rewrite_changes_each_row_once_despite_interruptions_and_writes(client
     assert {each.note for each in newer.scan()} == {"kept"}
 
 
+def test_a_put_and_a_rewrite_keep_the_fields_that_their_class_lacks(client):
+    newer, new = version(client, count=int, note=str)
+    newer.put(new(id=1, count=1, note="kept"))
+    older, old = version(client, count=int)
+    older.put(old(id=1, count=2))
+    for _ in range(2):  # The second call finds that the rewrite has ended.
+        older.rewrite("double", lambda row: replace(row, count=2 * row.count))
+    assert newer.get(1) == new(id=1, count=4, note="kept")
+
+
+def test_a_drop_leaves_a_collection_with_a_longer_name(client):
+    orders, archive = (client.collection(name, Order, key="id") for name in ("orders", "orders/archive"))
+    for rows in (orders, archive):
+        rows.put(Order(1))
+    orders.drop()
+    assert (orders.get(1), archive.get(1)) == (None, Order(1))
+
+
 def test_a_rewrite_retypes_and_removes_indexed_fields(client):
     older, old = version(client, "zip", "fax", zip=int, fax=str)
     older.put(old(id=1, zip=1067, fax="1"))

@@ -43,6 +43,18 @@ def test_the_writes_of_a_turn_share_a_work(works):
     assert not world.member.pending_calls and not world.open["orders"].coordinator.attempts.queues
 
 
+def test_the_writes_of_a_session_share_a_work_and_are_executed_once(works):
+    def begin(number):
+        return begin_puts(world, b"n", **{"ostraka-client": client, "ostraka-request": number, "ostraka-acked": "0"})
+
+    world = ShardedWorld()
+    client = str(world.sharded("/ostraka.v1.Sessions/Register", etcd.RegisterRequest()).client)
+    calls = [*begin("1"), *begin("2"), *begin("1")]
+    first, second, again = [etcd.PutResponse.FromString(world.finish(each).body).header.revision for each in calls]
+    assert first == again < second == stored(world)[b"n"]
+    assert works[0] == 3
+
+
 def test_a_branch_that_no_batch_can_execute_tries_only_one(works):
     world = ShardedWorld()
     begin_puts(world, b"n", b"x")

@@ -70,17 +70,18 @@ class ShardedKV(KeyspaceKV):
     def __init__(self, member: Member) -> None:
         self._access: Final = member.access
         self._points: Final = ReadBatches(self._answer_points)
-        self._writes: Final = SmallWrites(_retry_write)
+        self._writes: Final = SmallWrites(_retry_write, _session_request)
 
     def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result] | None:
         rpc.begin_write()
         rpc.is_held = True
+        has_large_reply = not isinstance(command, Put) and wants_previous_ranges(command)
+        if not has_large_reply and self._writes.add(rpc, command):
+            return None
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
-        if not isinstance(command, Put) and wants_previous_ranges(command):
+        if has_large_reply:
             return _write_with_previous(rpc, command)
-        if self._writes.add(rpc, command):
-            return None
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
@@ -273,6 +274,8 @@ def _execute(rpc: Rpc, command: Command, version: int, ticket: Ticket | None = N
 
 def _retry_write(rpc: Rpc, ticket: Ticket) -> Steps[Result]:
     rpc.begin_write()  # The `write_fence` has waited only for the first attempt.
+    if ticket.session is not None:
+        return (yield from _write_in_session(rpc, ticket.command, ticket))
     begin = partial(_execute, rpc, ticket.command, ticket=ticket)
     return (yield from coordinate(rpc, lambda: ticket.command, begin, response_of))
 
@@ -282,9 +285,9 @@ def _write_with_previous(rpc: Rpc, command: Command) -> Steps[Result]:
     return (yield from _response_to(rpc, type(command), done))
 
 
-def _write_in_session(rpc: Rpc, command: Command) -> Steps[Result]:
+def _write_in_session(rpc: Rpc, command: Command, ticket: Ticket | None = None) -> Steps[Result]:
     done = yield from reply_of(
-        rpc, command, lambda version: work_of(rpc, caller_of(rpc), command, version, _session_request(rpc))
+        rpc, command, lambda version: work_of(rpc, caller_of(rpc), command, version, _session_request(rpc), ticket)
     )
     if done == PERMISSION_DENIED:
         done = yield from _deny_in_session(rpc)

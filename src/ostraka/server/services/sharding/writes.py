@@ -18,6 +18,7 @@ from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.keyspaces.kv import response_of
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import Result, Steps
+from ostraka.sharding.commands import SessionRequest
 from ostraka.sharding.leases import leases_of
 from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, ticket_of
 from ostraka.sharding.writes.batches import UNDECIDED
@@ -40,8 +41,11 @@ class _SmallWrite(PendingCall):
 class SmallWrites:
     """The small writes of one keyspace."""
 
-    def __init__(self, retry: Callable[[Rpc, Ticket], Steps[Result]]) -> None:
-        """`retry` gets a write that its batch has skipped."""
+    def __init__(
+        self, retry: Callable[[Rpc, Ticket], Steps[Result]], session_of: Callable[[Rpc], SessionRequest]
+    ) -> None:
+        """`retry` gets a write that its batch has skipped. `session_of` gets a permitted call that names a session."""
+        self._session_of: Final = session_of
         self._retry: Final = retry
         self._waiting: list[_SmallWrite] = []
         self._size = 0
@@ -55,6 +59,8 @@ class SmallWrites:
         # A user also needs permissions for the other keys of a lease, which only the groups know.
         if access.enabled and (leases_of(command) or access.command_refusal(rpc.call, command, rpc.keyspace.name)):
             return False
+        if "ostraka-client" in rpc.call.head.metadata:
+            ticket.session = self._session_of(rpc)
         ticket.permissions = access.state.version
         ticket.committer = rpc
         write = _SmallWrite(rpc, ticket)

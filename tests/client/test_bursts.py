@@ -17,7 +17,7 @@ from tests.virtual.cluster import virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
 
 pytestmark = pytest.mark.medium
-KINDS = ("insert", "commit", "session", "shared")
+KINDS = ("insert", "commit", "session", "put")
 
 
 @dataclass
@@ -31,8 +31,6 @@ async def writer(cluster, kind, timeout):
     """A function that makes one write of this kind with a number. It has been used with -2 and -1."""
     async with AsyncClient(cluster.endpoints, timeout=timeout) as client:
         rows, session = client.collection("rows", Row, key="id"), client.session()
-        if kind == "shared":
-            client._expect_restarts()
 
         async def write(number, text=""):
             if kind == "insert":

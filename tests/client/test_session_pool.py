@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import write_queue
+from ostraka.client.given_up_writes import GivenUpWrites
 from ostraka.client.kv import TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW, AsyncSession, SessionPool
 from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
@@ -18,7 +19,7 @@ from tests.virtual.coroutines import run_virtually
 
 
 class Writes:
-    """A pool with one queue, as in the client of a shared node."""
+    """A pool with one queue, as for a client's puts."""
 
     def __init__(self, calls):
         self.pool = SessionPool(calls)
@@ -216,7 +217,7 @@ def test_a_burst_may_use_all_of_its_own_timeout_while_the_member_answers(ten_at_
 
 def test_in_a_session_answers_also_restart_the_own_timeout_of_a_write():
     async def run():
-        session = AsyncSession(calls)
+        session = AsyncSession(calls, GivenUpWrites(calls))
         await asyncio.gather(*(session._write("put", n, 2) for n in range(500)))
 
     calls = SlowCalls(rate=100)

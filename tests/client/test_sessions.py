@@ -66,22 +66,13 @@ async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -
     assert [(int(pair.value), pair.version) for pair in counters.kvs] == [(total, total)] * WORKERS
 
 
-async def test_without_a_session_a_repeated_write_may_be_executed_twice(three: Cluster) -> None:
-    """The proxy loses replies to writes. If such a write is repeated without a session, it is executed twice."""
-    repeated = 0
-    async with Proxy(three.endpoints[0], Random(2), 6) as proxy, AsyncClient([proxy.endpoint]) as client:
-        for number in range(400):
-            if repeated:
-                break
-            try:
-                await client.put(f"repeat/{number}")
-            except OutcomeUnknown:
-                async with AsyncClient(three.endpoints) as other:
-                    await other.put(f"repeat/{number}")
-                    repeated += (await other.get(f"repeat/{number}")).version == 2
-            except NotExecuted:
-                pass
-    assert repeated
+async def test_the_puts_of_a_plain_client_are_executed_once_although_replies_are_lost(three: Cluster) -> None:
+    async with Proxy(three.endpoints[0], Random(2), 6) as proxy, AsyncClient([proxy.endpoint], timeout=60) as client:
+        count = 0
+        while proxy.lost_answers < 8:
+            await client.put("repeat")
+            count += 1
+        assert (await client.get("repeat")).version == count
 
 
 @pytest.mark.slow

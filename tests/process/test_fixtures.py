@@ -153,7 +153,7 @@ def test_a_cluster_survives_partitions_and_pauses(ostraka_shared_cluster: Cluste
 def test_a_slow_disk_delays_writes(ostraka_shared_cluster: ClusterUnderTest) -> None:
     cluster = ostraka_shared_cluster
     with cluster.client(timeout=0.5) as client:
-        client.get("slow", timeout=30)  # Connects the client.
+        client.put("slow", timeout=30)  # Connects the client, and registers its session.
         for node in cluster.nodes:
             cluster.slow_disk(node, 2.0)
         with pytest.raises(OutcomeUnknown):

@@ -7,7 +7,7 @@
 - `operations`    requests: Put, Get, Delete, Txn, and comparisons such as `Version("k") == 0`;
 - `results`       return values;
 - `durations`     seconds or a `timedelta`;
-- `session`       writes that are retried, and executed once; reads that show them;
+- `session`       writes that are retried, and executed once; reads that show them; `given_up_writes` fences late ones;
 - `levels`        the consistency levels of reads;
 - `transactions`  interactive transactions; `savepoints` and `awaited` prevent commits of half the work;
 - `collections`   typed rows with indexes;

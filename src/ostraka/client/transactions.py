@@ -150,7 +150,7 @@ class CommitSessions:
 
     def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
-        self.pool: Final = SessionPool(calls)  # The client of a shared node also uses it for its other writes.
+        self.pool: Final = SessionPool(calls)  # The client also uses it for its other writes.
         self._unreserved_queue: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self._reserved_queue: Final = WriteQueue(MAX_RUNNING_COMMITS)
         self.slots = ReservationSlots()
@@ -163,6 +163,7 @@ class CommitSessions:
     async def commit(self, request: etcd.CommitRequest) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
+            await self.pool.fence_given_up()
             return await self._calls.unary(COMMIT, request, repeatable=True)
         queue = self._reserved_queue if request.reservation else self._unreserved_queue
         return await self.pool.write(queue, COMMIT, request, None)

@@ -222,8 +222,7 @@ def _ask_both_sides(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterat
         f"A network partition separates n{alone} from the two others. Clients write and read the stock on each side. "
         f"The side with the majority answers. n{alone} does not know the writes of the other side, so its answers "
         "might be wrong. Therefore its client gets no success for the write, and the read is refused.",
-        look_at=f"the answers of n{alone}. `OutcomeUnknown` means that the write may still be executed later. "
-        "`NotExecuted` means that the request was not executed, and never will be.",
+        look_at=f"the answers of n{alone}. `NotExecuted` means that the request was not executed, and never will be.",
         function=reads.confirm,
         paper=GILBERT_LYNCH,
         node=alone,

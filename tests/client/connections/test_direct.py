@@ -38,6 +38,7 @@ class Stage(ExitStack):
     def client(self, *servers, **options):
         """A client whose next call is direct."""
         client = self.enter_context(Client([each.endpoint for each in servers], timeout=NEVER_REACHED, **options))
+        client.put("k")  # It learns that these servers have no sessions.
         until(lambda: client.get("k") and len(client._wrapped._calls.direct._lenders) == len(servers))
         until_direct(lambda: client.get("k"))
         for each in servers:

@@ -43,6 +43,7 @@ def test_the_writes_of_parent_and_children_are_all_executed(endpoint, is_etcd):
         def write():
             for _ in range(5):
                 session.put("k")
+                client.put("k")
                 client.transactional(lambda t: t.add("n", 1))()
 
         def write_and_fork():
@@ -53,7 +54,7 @@ def test_the_writes_of_parent_and_children_are_all_executed(endpoint, is_etcd):
         write()
         with child(write), child(write_and_fork):
             write()
-        assert (client.get("k").version, client.get("n").value) == (25, b"25")
+        assert (client.get("k").version, client.get("n").value) == (50, b"25")
 
         def commit():
             with pytest.raises(NotExecuted, match="process"):

@@ -189,6 +189,30 @@ def test_an_interrupt_at_any_instruction_spoils_no_later_call(client):
     gc.collect()
 
 
+def test_an_interrupted_call_ends_before_the_next_one_begins():
+    async def interrupted():
+        try:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            is_next_queued.wait()  # The loop is busy until then.
+            await asyncio.Event().wait()
+        finally:
+            order.append("ended")
+
+    async def following():
+        order.append("began")
+
+    order, is_next_queued, thread = [], threading.Event(), threads.loop_thread()
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            thread.wait(interrupted())
+        threading.Timer(0.05, is_next_queued.set).start()
+        thread.run(following())
+    finally:
+        is_next_queued.set()
+        thread.leave()
+    assert order == ["ended", "began"]
+
+
 @pytest.mark.medium
 @only_ostraka
 def test_a_handler_can_call_the_client_at_any_instruction(client):

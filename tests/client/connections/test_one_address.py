@@ -60,9 +60,9 @@ async def test_a_watch_stays_at_an_idle_server_and_leaves_a_silent_one():
 
 
 @pytest.mark.parametrize("answers_late", [False, True])
-async def test_reads_move_but_a_write_is_sent_once(answers_late):
+async def test_reads_move_but_a_write_without_a_session_is_sent_once(answers_late):
     async with balanced() as (client, first, other, _):
-        await client.get("k")
+        await client.put("k")
         first.silent, began = True, clock()
         writing = asyncio.create_task(client.put("k"))
         await client.get("k")

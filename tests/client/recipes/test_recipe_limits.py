@@ -411,6 +411,7 @@ async def test_a_lease_whose_grant_was_repeated_is_not_called_not_executed(endpo
 
 async def test_a_closed_barrier_is_not_called_not_executed(endpoint):
     async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
+        await client.put("k")  # This registers the session.
         unary = client._calls.unary
 
         async def close_client_after(*arguments, **options):

@@ -10,6 +10,7 @@ import pytest
 from ostraka import errors
 from ostraka.api import etcd
 from ostraka.client import Get, Put
+from ostraka.client.bft.replies import Replies
 from ostraka.client.kv import DELETE, PUT
 from ostraka.client.session import REGISTER
 from ostraka.consensus.pbft import PBFT
@@ -125,6 +126,33 @@ def test_a_faulty_member_can_not_execute_a_refused_request_later(cluster, monkey
         cluster.world.members[2].post(lambda: [cluster.group.propose(each, lambda *_: None) for each in seen])
         await asyncio.sleep(1)
         assert await client.get("0") is None
+
+
+@pytest.mark.parametrize("has_earlier_write", [False, True])
+@pytest.mark.parametrize("size", [0, 20_000], ids=["in a batch", "alone"])
+def test_a_cancelled_write_does_not_replace_a_later_one(cluster, monkeypatch, size, has_earlier_write):
+    async def hold(replies, request, *arguments):
+        if b"held" not in request.payload:
+            return await agreed(replies, request, *arguments)
+        held.append(request)
+        await asyncio.sleep(60 if b"earlier" in request.payload else 1)
+        raise errors.OutcomeUnknown("no reply")
+
+    held, agreed = [], Replies.agreed
+    monkeypatch.setattr(Replies, "agreed", hold)
+
+    @cluster.run
+    async def program(client):
+        await client.put("k", "first")
+        earlier = asyncio.create_task(client.delete(prefix="held earlier") if has_earlier_write else client.get("k"))
+        await asyncio.sleep(0.1)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.put("k", b"held" + bytes(size)), 0.1)
+        await client.put("k", "new")
+        cluster.world.members[2].post(lambda: cluster.group.propose(held[-1], lambda *_: None))
+        await asyncio.sleep(1)
+        assert (await client.get("k")).value == b"new"
+        earlier.cancel()
 
 
 @pytest.mark.parametrize("node", [1, 2, 3, 4])

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final, NamedTuple
 
 from ostraka.client.connections.calls import Calls
@@ -44,7 +45,8 @@ class Batches:
         self._execute: Final = execute
         self._waiting: list[_Waiting] = []
         self._size = 0
-        self._under_way = 0
+        self._under_way: Final[set[asyncio.Task[None]]] = set()
+        self._outliving: Final[set[asyncio.Task[None]]] = set()  # They may have a command whose caller has left.
         self._timer: asyncio.Handle | None = None
 
     async def execute(self, payload: bytes, deadline: float) -> Reply | None:
@@ -64,6 +66,18 @@ class Batches:
                 return await waiting.reply
         except TimeoutError:
             raise OutcomeUnknown("too few members have answered in time") from None
+        finally:
+            if waiting.reply.cancelled():
+                self._outliving.update(self._under_way)
+
+    @property
+    def has_given_up(self) -> bool:
+        """True while a batch is under way that may have a command whose caller has left."""
+        return bool(self._outliving)
+
+    async def wait_for_given_up(self) -> None:
+        while self._outliving:
+            await asyncio.wait(self._outliving)
 
     def _send(self) -> None:
         if self._timer is not None:
@@ -73,8 +87,9 @@ class Batches:
         if self._calls.endpoints.closed:
             _answer(batch, [None] * len(batch))
         elif batch:
-            self._under_way += 1
-            self._calls.in_background(self._run(batch)).add_done_callback(lambda _: self._ended(batch))
+            task = self._calls.in_background(self._run(batch))
+            self._under_way.add(task)
+            task.add_done_callback(partial(self._ended, batch))
 
     async def _run(self, batch: list[_Waiting]) -> None:
         command = CommandBatch(tuple([queued.payload for queued in batch]))
@@ -89,10 +104,11 @@ class Batches:
         else:  # A refusal may concern only one of the commands.
             _answer(batch, [done if isinstance(done, Failure) and done.outcome_unknown else None] * len(batch))
 
-    def _ended(self, batch: list[_Waiting]) -> None:
+    def _ended(self, batch: list[_Waiting], task: asyncio.Task[None]) -> None:
         """Send the next batch. The callers of this one have run before, so it has their next commands, too."""
         _fail(batch, OutcomeUnknown("this client was closed"))
-        self._under_way -= 1
+        self._under_way.discard(task)
+        self._outliving.discard(task)
         self._send()
 
 

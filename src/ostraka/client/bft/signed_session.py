@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -25,6 +26,7 @@ from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import CloseSession, DescribeCluster, ListConsents, OpenSession, is_read
 from ostraka.database.commands import (
     Command,
+    CommitTransaction,
     DeleteRange,
     Failure,
     LeaseGrant,
@@ -65,6 +67,7 @@ class _Session(ClusterSession):
         self.key: Final = key
         self.is_current: Final = is_current  # False for a session from before command version 13.
         self.is_confirmed = is_current  # False while only one member has named its id.
+        self.given_up: Final[set[int]] = set()  # The numbers of writes that have ended without an answer.
 
     async def wait_for_capacity_until(self, deadline: float) -> None:
         """Wait for a free slot in the window. Raises NotExecuted at the deadline."""
@@ -83,15 +86,20 @@ class SignedSession:
         self._replies: Final = Replies(calls, members)
         self._session: _Session | None = None
         self._opening: Final = asyncio.Lock()
+        self._fencing: Final = asyncio.Lock()
         self._next_check = 0.0
         # Writes may wait for a reservation, whose holder must be able to read, and to keep its leases.
-        self._reads, self._writes, self._renewals = (Batches(calls, self._execute_alone) for _ in range(3))
+        self._reads, self._renewals = (Batches(calls, self._execute_alone) for _ in range(2))
+        self._writes = Batches(calls, partial(self._execute_alone, writes_keys=True))
 
     async def execute(self, command: Command, deadline: float) -> Reply | Outcome:
         """The agreed reply to a command, or a refusal after which it is never executed. Raises OstrakaError."""
         payload, only_reads = encode(command), is_read(command)
         batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
+        writes_keys = not only_reads and isinstance(command, Put | DeleteRange | Txn | CommitTransaction)
+        if writes_keys and (self._writes.has_given_up or (self._session is not None and self._session.given_up)):
+            await self._fence_given_up(deadline)
         if batches is not None and (session := await self._current_session(deadline)).is_current:
             # A batch outlives its callers. So a write waits here, where it ends with its caller.
             if batches is self._writes:
@@ -99,8 +107,24 @@ class SignedSession:
                 await session.wait_for_capacity_until(deadline)
             reply = await batches.execute(payload, deadline)
         while reply is None or (only_reads and reply in (*_NO_SESSION, error_messages.REPLY_DISCARDED)):
-            reply = await self._execute_alone(payload, deadline)
+            reply = await self._execute_alone(payload, deadline, writes_keys)
         return reply
+
+    async def _fence_given_up(self, deadline: float) -> None:
+        """Make sure that no write that was given up is executed after the next one: see `client.given_up_writes`."""
+        async with _before_sending(deadline), self._fencing:
+            await self._writes.wait_for_given_up()
+            while (session := self._session) is not None and session.given_up:
+                number, acked = max(session.given_up), session.acked
+                if number > acked:  # The next request can't acknowledge it, so it is used up.
+                    empty = self._signed(Request(b"", session.client, number, acked), session.key)
+                    try:
+                        reply = await self._replies.agreed(empty, deadline)
+                    except OutcomeUnknown as error:
+                        raise NotExecuted(f"the request was not sent: {error}") from None
+                    if isinstance(reply, Outcome):
+                        raise error_of("the members", reply, writes=False)
+                session.given_up.discard(number)
 
     def _batches_for(self, command: Command) -> Batches | None:
         if is_read(command):
@@ -109,12 +133,17 @@ class SignedSession:
             return self._writes
         return self._renewals if isinstance(command, LeaseRenew) else None
 
-    async def _execute_alone(self, payload: bytes, deadline: float) -> Reply | Outcome:
+    async def _execute_alone(self, payload: bytes, deadline: float, writes_keys: bool = False) -> Reply | Outcome:
         while True:
             session = await self._current_session(deadline)
             await session.wait_for_capacity_until(deadline)
             with session.request() as (number, acked):
-                reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
+                try:
+                    reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
+                except (OutcomeUnknown, asyncio.CancelledError):
+                    if writes_keys:
+                        session.given_up.add(number)
+                    raise
             is_outdated = not session.is_current and _lacks_user(reply)
             if reply not in _NO_SESSION and not is_outdated:
                 session.is_confirmed = True

@@ -1,0 +1,127 @@
+"""Fencing of writes that were given up: after a timeout or a cancellation, a write may still be on its way.
+
+It must not be executed after a write that its client begins later. A session executes no request whose number is
+acknowledged or used. So the next write of the same session usually fences it, by its `acked`. Any other write waits
+until a request that changes nothing has done so.
+
+Evidence: tests/client/test_given_up_writes.py. Reasons: docs/decisions/0098-writes-of-keys-use-sessions.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.api import etcd
+from ostraka.client.before_writes import BEHIND_OTHERS, NO_RESPONSE, SharedStep, not_sent, seconds_until, wait_until
+from ostraka.client.connections import forks
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.inline import to_loop
+from ostraka.client.kv import TXN
+from ostraka.errors import NotExecuted, OutcomeUnknown, PermissionDenied, SessionExpired
+
+if TYPE_CHECKING:
+    from ostraka.client.session import ClusterSession
+
+MAX_KEY_BYTES: Final = 1 << 10  # A longer key is cut, so that no server refuses `no_change` for its size.
+_NUMBER_USED: Final = "the session has used this ostraka-request for another method"
+
+
+class GivenUpWrites:
+    """The writes of one client that were given up, and are not fenced yet."""
+
+    def __init__(self, calls: Calls) -> None:
+        self._calls: Final = calls
+        self._after_fork()
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self.by_session: dict[ClusterSession, dict[int, bytes]] = {}
+        """The number of each write, and one of its keys. Inline code may read this, and add after an interrupt."""
+        self._fencing = SharedStep(self._calls)
+
+    def add(self, session: ClusterSession, number: int, request: Any) -> None:
+        """Record a write whose request has ended without an answer."""
+        keys = {**self.by_session.get(session, {}), number: written_key(request)}
+        # The fence of an acknowledged number also covers all lower ones. So a long outage does not fill the memory.
+        acked = session.acked
+        lowest = max([number for number in keys if number <= acked], default=0)
+        self.by_session[session] = {number: key for number, key in keys.items() if number >= lowest}
+
+    def forget(self, session: ClusterSession, number: int, acked: int) -> None:
+        """Record that the cluster has processed a request with these numbers."""
+        if (keys := self.by_session.get(session)) is None:
+            return
+        if left := {other: key for other, key in keys.items() if other > acked and other != number}:
+            self.by_session[session] = left
+        else:
+            del self.by_session[session]
+
+    async def fence(self, deadline: float, own: ClusterSession | None = None) -> bool:
+        """Fence all writes but those that the next request of `own` acknowledges. Returns False if there were none.
+
+        Raises NotExecuted.
+        """
+        await to_loop()
+        forks.reset_if_forked()
+        has_waited = False
+        while (session := self._next_to_fence(own)) is not None:
+            await self._fencing.run_or_wait(partial(self._fence_last, session), deadline)
+            has_waited = True
+        return has_waited
+
+    def _next_to_fence(self, own: ClusterSession | None) -> ClusterSession | None:
+        for session, keys in self.by_session.copy().items():
+            if session is not own or max(keys) > session.acked:
+                return session
+        return None
+
+    async def _fence_last(self, session: ClusterSession, deadline: float) -> None:
+        """Fence the write with the highest number, and all acknowledged ones."""
+        last, key = max(self.by_session[session].items())
+        number = last  # While an earlier write is pending, `acked` can't reach this number. So it is used up.
+        if last <= session.acked:
+            number, _ = session.begin_request()
+            session.end_request(number)
+        acked = min(session.acked, number - 1)
+        metadata, seconds = session.metadata(number, acked), seconds_until(self._calls, deadline)
+        try:
+            await self._calls.unary(
+                TXN, no_change(key), seconds, repeatable=True, metadata=metadata, retries_overloaded=False
+            )
+        except (SessionExpired, PermissionDenied):
+            pass  # These are answers of the session.
+        except OutcomeUnknown as error:
+            raise not_sent(self._calls, NO_RESPONSE) from error
+        except NotExecuted as error:
+            if number != last:
+                raise
+            if _NUMBER_USED not in str(error):  # A refusal may be a member's, or the stored reply to the write.
+                await wait_until(self._calls, deadline, partial(session.wait_until_acked, last), BEHIND_OTHERS)
+                return
+        self.forget(session, number, acked)
+
+
+def no_change(key: bytes) -> etcd.TxnRequest:
+    """A write that changes nothing, and works in a full database: a deletion in a branch that is never taken.
+
+    Permissions are checked for both branches, so the key should be one that the user writes.
+    """
+    return etcd.TxnRequest(failure=[{"request_delete_range": {"key": key}}])
+
+
+def written_key(request: Any) -> bytes:
+    """A key for `no_change`: the first one that a request writes, if there is any."""
+    return next(_written_keys(request), b"")[:MAX_KEY_BYTES] or b"\0"
+
+
+def _written_keys(request: Any) -> Iterator[bytes]:
+    if isinstance(request, etcd.TxnRequest):
+        for operation in (*request.success, *request.failure):
+            if kind := operation.WhichOneof("request"):
+                yield from _written_keys(getattr(operation, kind))
+    elif isinstance(request, etcd.CommitRequest):
+        yield from (write.key for write in request.writes)
+    elif isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest):
+        yield request.key

@@ -1,8 +1,9 @@
-"""Measures the failover of each engine, and of etcd, after `kill -9` of the leader.
+"""Measures the failover of each engine, and of etcd, after the leader is killed or falls silent.
 
-The members have etcd's default timeouts, and one client sends the next put after each reply. The
-leader is killed repeatedly. The results are the time until another node leads, and the time until a put is answered
-that began after the leader's end.
+The members have etcd's default timeouts, and one client sends the next put after each reply. The leader fails
+repeatedly. After `kill -9`, its port is closed, which the others can notice at once. After `kill -STOP`, its
+connections stay open and nothing answers, as when its machine loses power. Each fault has a table. The results are the
+time until another node leads, and the time until a put is answered that began after the fault.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import statistics
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -25,6 +26,9 @@ from ostraka.harness.cluster import MemberProcess
 
 ELECTION_TIMEOUT = 1.0  # Seconds: the default of `--election-timeout`.
 LEASE = ("--leader-lease", "1000")  # The maximal length.
+
+Fault = Callable[[MemberProcess], None]
+FAULTS: dict[str, Fault] = {"kill -9": MemberProcess.kill, "kill -STOP": lambda node: node.set_paused(True)}
 
 
 class Failover(NamedTuple):
@@ -67,27 +71,28 @@ def leader_of(clients: dict[MemberProcess, Client], after: int = -1) -> tuple[Me
     return None
 
 
-def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Writer) -> Failover:
-    """Kill the leader, and restart it after a new one serves."""
+def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Writer, fault: Fault) -> Failover:
+    """Make the leader fail, and restart it after a new one serves."""
     leader, term = until(lambda: leader_of(clients))
     others = {node: client for node, client in clients.items() if node is not leader}
-    killed = time.monotonic()
-    leader.kill()
+    failed = time.monotonic()
+    fault(leader)
     ended = time.monotonic()
     until(lambda: leader_of(others, term))
-    elected = time.monotonic() - killed
+    elected = time.monotonic() - failed
     until(lambda: writer.sent > ended or None)  # The old leader may have committed an earlier put.
-    failover = Failover(elected, time.monotonic() - killed)
+    failover = Failover(elected, time.monotonic() - failed)
     progress(
-        f"  {leader.name} killed: another leads after {failover.elected:.2f} s, serves after {failover.served:.2f} s"
+        f"  {leader.name} failed: another leads after {failover.elected:.2f} s, serves after {failover.served:.2f} s"
     )
+    leader.kill()  # A paused process still exists.
     cluster.launch(leader)
     cluster.await_ready()
     return failover
 
 
-def elections(kills: int, system: System) -> list[Failover]:
-    """Kill the leader `kills` times."""
+def elections(kills: int, system: System, fault: Fault) -> list[Failover]:
+    """Make the leader fail `kills` times."""
     failovers: list[Failover] = []
     with Cluster(system, size_of(system.consensus, NODES)) as cluster:
         clients = {node: Client([node.endpoint], timeout=0.5) for node in cluster.nodes}
@@ -95,7 +100,7 @@ def elections(kills: int, system: System) -> list[Failover]:
         writer.start()
         for _ in range(kills):
             time.sleep(2 * ELECTION_TIMEOUT)
-            failovers.append(fail_over(cluster, clients, writer))
+            failovers.append(fail_over(cluster, clients, writer, fault))
         writer.stopping = True
         writer.join(10)
         for client in clients.values():
@@ -103,15 +108,15 @@ def elections(kills: int, system: System) -> list[Failover]:
     return failovers
 
 
-def elections_table(kills: int, systems: Mapping[str, System]) -> str:
+def elections_table(kills: int, systems: Mapping[str, System], fault_name: str) -> str:
     lines = [
-        f"| seconds after `kill -9` of the leader, {kills} times | another leads: median / worst "
+        f"| seconds after `{fault_name}` of the leader, {kills} times | another leads: median / worst "
         "| the next write: median / worst |",
         "|---|---:|---:|",
     ]
     for name, system in systems.items():
-        progress(f"elections, {name}")
-        failovers = elections(kills, system)
+        progress(f"elections after {fault_name}, {name}")
+        failovers = elections(kills, system, FAULTS[fault_name])
         columns = [f"{statistics.median(times):.3f} / {max(times):.3f}" for times in zip(*failovers, strict=True)]
         lines.append(f"| {name} | {columns[0]} | {columns[1]} |")
     return "\n".join(lines)
@@ -125,4 +130,4 @@ def main() -> None:
     systems = {name: replace(ostraka, consensus=name) for name in ENGINES}
     systems["raft, lease of 1 s"] = replace(ostraka, command=(*ostraka.command, *LEASE))
     systems[f"etcd {peer.version}"] = peer
-    print(elections_table(options.kills, systems))
+    print("\n\n".join(elections_table(options.kills, systems, fault_name) for fault_name in FAULTS))

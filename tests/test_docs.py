@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from functools import cache
 from ipaddress import ip_address, ip_network
 from itertools import pairwise
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from ostraka import __version__, errors
+from tests.mutants.catalogue import CATALOGUES
 from tests.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
@@ -240,6 +242,16 @@ def test_the_speed_in_the_readme_equals_that_in_the_manual() -> None:
         tables = "".join(TABLE_ROW.findall(section(ROOT / page, anchor)))
         shown = set(DECIMAL.findall(row))
         assert shown and shown <= {f"{float(each):#.2g}" for each in DECIMAL.findall(tables)}, row
+
+
+def test_the_commands_and_the_mutants_of_the_evidence_exist() -> None:
+    page = (ROOT / "docs/start/evidence.md").read_text()
+    parts = " ".join(re.findall(r'`make soak PARTS="?([\w -]+)', page)).split()
+    assert parts and set(parts) <= tomllib.loads((ROOT / "tests/soak/parts.toml").read_text()).keys()
+    files = re.findall(r"`pytest (\S+)`", page)
+    assert files and all((ROOT / file).exists() for file in files)
+    [claimed] = re.findall(r"over (\d+) mutants", page)
+    assert sum(len(tomllib.loads(file.read_text())) for file in CATALOGUES) > int(claimed)
 
 
 def section(page: Path, anchor: str) -> str:

@@ -69,7 +69,7 @@ def test_a_faulty_primary_breaks_no_invariant(lies: list[Envelope], states: int)
     world = SmallWorld(PBFT, nodes=4, wakes=0, lies=lies)
     found = world.explore()
     assert found.complete and found.violation is None, found
-    assert found.states == states, "docs/reference/simulator.md says so"
+    assert found.states == states, "docs/start/evidence.md says so"
     views = {member.engine.status().epoch for member in world.replicas.values}
     assert views == ({0, 1} if lies is ANOTHER_VIEW else {0})
 

@@ -11,7 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, Put, Version
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.kv import PUT, TXN
+from ostraka.client.kv import COMMIT, PUT, TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW
 from ostraka.database.sessions import Sessions
 from ostraka.errors import (
@@ -54,7 +54,7 @@ class Network:
         if "old" in str(request):
             await to_loop()
             self.held[path] = partial(self._unary, path, request, **options)
-            await asyncio.sleep(timeout)
+            await asyncio.sleep(timeout or 1)
             raise OutcomeUnknown("no answer in time")
         return await self._unary(path, request, timeout, **options)
 
@@ -65,9 +65,9 @@ class Network:
             await send()
 
 
-async def commit(client, value):
+async def commit(client, value, key="k"):
     async with client.transaction() as t:
-        await t.put("k", value)
+        await t.put(key, value)
 
 
 WRITES = {
@@ -89,18 +89,44 @@ async def cancel(write):
         await asyncio.wait_for(write, 0.1)
 
 
-@pytest.mark.medium
-@on_ostraka
-async def test_no_kind_of_write_replaces_a_later_one(endpoint, keyspace):
+async def check_each_pair_of_writes(endpoint, keyspace=""):
     async with AsyncClient(endpoint, keyspace=keyspace, timeout=1) as client:
         network = Network(client)
         await client.put("k")
         for number, (old, new) in enumerate(itertools.product(WRITES, WRITES)):
-            if (keyspace, old) != ("sharded", "commit"):  # It has no session.
-                await (cancel if number % 2 else time_out)(WRITES[old](client, "old"))
-                await WRITES[new](client, "new")
-                await network.deliver_old()
-                assert (await client.get("k")).value == b"new", (old, new)
+            await (cancel if number % 2 else time_out)(WRITES[old](client, "old"))
+            await WRITES[new](client, "new")
+            await network.deliver_old()
+            assert (await client.get("k")).value == b"new", (old, new)
+
+
+@pytest.mark.medium
+@on_ostraka
+async def test_no_kind_of_write_replaces_a_later_one(endpoint, keyspace):
+    await check_each_pair_of_writes(endpoint, keyspace)
+
+
+@pytest.mark.medium
+def test_at_the_port_of_a_sharded_keyspace_no_kind_of_write_replaces_a_later_one(tmp_path):
+    """The client takes it for the default keyspace, so its commits name a session, which the keyspace ignores."""
+    with virtual_cluster(tmp_path) as cluster:
+        [member] = cluster.found(1, "--listen-keyspace-urls=orders=http://0.0.0.0:2381")
+        cluster.run("keyspace", "create", "orders", "--sharded", "--groups=2", "--split=c")
+        asyncio.run(check_each_pair_of_writes(member.endpoint.replace(":2379", ":2381")))
+
+
+@on_ostraka
+async def test_the_fences_of_commits_change_no_key_and_take_no_revision(endpoint, keyspace):
+    async with AsyncClient(endpoint, keyspace=keyspace) as client:
+        network, keys = Network(client), [b"\0", b"\0\0", b"z", b"z" * 2000]
+        for key in keys:
+            last = await client.put(key, "first")
+        await cancel(asyncio.gather(*(commit(client, "old", key) for key in keys)))
+        assert (await client.put("k", "new")).revision == last.revision + 1
+        await network.deliver_old()
+        assert [(await client.get(key)).value for key in keys] == [b"first"] * len(keys)
+        await client.put("k")
+        assert network.paths[COMMIT] == 2 * len(keys)
 
 
 @on_ostraka
@@ -252,6 +278,11 @@ async def test_a_user_who_may_only_write_one_key_needs_no_other_permission(endpo
             await client.put("k", "new")
             with pytest.raises(SessionExpired):
                 await network.held[PUT]()
+            await cancel(commit(client, "old", key))
+            await client.put("k", "new")
+            await network.deliver_old()
+        async with AsyncClient(endpoint, keyspace=keyspace, user="root", password="p") as root:
+            assert [pair.value for pair in (await root.get_prefix("")).kvs] == [b"new"]
 
 
 @pytest.mark.medium
@@ -262,6 +293,7 @@ def test_a_new_client_can_delete_in_a_full_database_also_after_it_has_given_up_a
             await cancel(client.session().put("k", "old"))
             with pytest.raises(NoSpace):
                 await client.put("k")
+            await cancel(commit(client, "old"))
             assert (await client.delete("k", prev_kv=True)).deleted == 1
 
     with virtual_cluster(tmp_path) as cluster:

@@ -45,7 +45,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import intents, shard
 from ostraka.sharding.recovery import recover
-from ostraka.sharding.steps import Propose, RunQuery
+from ostraka.sharding.steps import Propose, RunQuery, all_of
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.sharding.writes.key_queues import UNORDERED_WRITERS
 from tests.database.dict_table import DictTable
@@ -286,6 +286,18 @@ def test_a_repeated_request_is_executed_once(keyspace):
     assert keyspace.run(coordinator.snapshot()).timestamp == blind[0].timestamp
 
 
+def test_a_commit_whose_id_was_used_up_causes_no_conflict(keyspace):
+    """A client fences a commit in this way. Writers that wait behind the late commit must not take it for a change."""
+    run, coordinator = keyspace.run, keyspace.coordinator
+    start = run(coordinator.execute(Put(b"z", b"first"))).revision
+    run(coordinator.execute(Put(b"a", b"another key")))
+    run(coordinator.commit(0, (), (DeleteRange(b"z", b"z"),), b"given up"))
+    late = coordinator.commit(0, (), (put(b"z", b"late"),), b"given up")
+    waiting = coordinator.commit(start, (key(b"z"),), (put(b"z", b"new"),), b"waiting")
+    run(all_of([late, waiting]))
+    assert values(keyspace)["z"] == "new"
+
+
 def test_a_ledger_with_keys_needs_fewer_commands(keyspace):
     keyspace.use_general_way()
     before = keyspace.syncs
@@ -521,7 +533,7 @@ def test_a_commit_without_reads_is_executed_once_on_the_newest_keys_at_a_member_
     retry = run(lagging(coordinator.commit(0, (), writes, b"request"), old))
     assert retry.timestamp > newest and values(keyspace) != {"a": "old", "y": "old"}
     run(coordinator.execute(Put(writes[0].key, b"later")))
-    assert run(coordinator.commit(0, (), writes, b"request")) == retry
+    assert run(coordinator.commit(0, (), writes, b"request")) == Committed(retry.timestamp, deleted=0)
     assert values(keyspace)[writes[0].key.decode()] == "later"
 
 

@@ -4,13 +4,18 @@ It must not be executed after a write that its client begins later. A session ex
 acknowledged or used. So the next write of the same session usually fences it, by its `acked`. Any other write waits
 until a request that changes nothing has done so.
 
+A sharded keyspace ignores the session of an interactive transaction. It executes only one commit with each id, so there
+a commit that changes nothing uses up the id.
+
 Evidence: tests/client/test_given_up_writes.py. Reasons: docs/decisions/0098-writes-of-keys-use-sessions.md.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
@@ -18,14 +23,16 @@ from ostraka.client.before_writes import BEHIND_OTHERS, NO_RESPONSE, SharedStep,
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.kv import TXN
+from ostraka.client.kv import COMMIT, TXN
 from ostraka.errors import NotExecuted, OutcomeUnknown, PermissionDenied, SessionExpired
 
 if TYPE_CHECKING:
     from ostraka.client.session import ClusterSession
 
 MAX_KEY_BYTES: Final = 1 << 10  # A longer key is cut, so that no server refuses `no_change` for its size.
+MAX_COMMIT_FENCES: Final = 128  # Maximum number of commits that are fenced at a time.
 _NUMBER_USED: Final = "the session has used this ostraka-request for another method"
+_NOT_SHARDED: Final = "a commit in the default one needs a session"
 
 
 class GivenUpWrites:
@@ -37,9 +44,19 @@ class GivenUpWrites:
         forks.register(self)
 
     def _after_fork(self) -> None:
-        self.by_session: dict[ClusterSession, dict[int, bytes]] = {}
-        """The number of each write, and one of its keys. Inline code may read this, and add after an interrupt."""
+        # Inline code may read these two, and add to them after an interrupt.
+        self.by_session: dict[ClusterSession, dict[int, bytes]] = {}  # The number of each write, and one of its keys.
+        self._commits: dict[bytes, bytes] = {}  # The id of each commit, and one of its keys.
         self._fencing = SharedStep(self._calls)
+
+    @property
+    def exist(self) -> bool:
+        return bool(self.by_session or self._commits)
+
+    def add_commit(self, request: etcd.CommitRequest) -> None:
+        """Record a commit that has ended without an answer."""
+        if request.writes:
+            self._commits[request.request] = written_key(request)
 
     def add(self, session: ClusterSession, number: int, request: Any) -> None:
         """Record a write whose request has ended without an answer."""
@@ -48,6 +65,8 @@ class GivenUpWrites:
         acked = session.acked
         lowest = max([number for number in keys if number <= acked], default=0)
         self.by_session[session] = {number: key for number, key in keys.items() if number >= lowest}
+        if isinstance(request, etcd.CommitRequest):  # The endpoints may be the ports of a sharded keyspace.
+            self.add_commit(request)
 
     def forget(self, session: ClusterSession, number: int, acked: int) -> None:
         """Record that the cluster has processed a request with these numbers."""
@@ -66,8 +85,9 @@ class GivenUpWrites:
         await to_loop()
         forks.reset_if_forked()
         has_waited = False
-        while (session := self._next_to_fence(own)) is not None:
-            await self._fencing.run_or_wait(partial(self._fence_last, session), deadline)
+        while (session := self._next_to_fence(own)) is not None or self._commits:
+            step = self._fence_commits if session is None else partial(self._fence_last, session)
+            await self._fencing.run_or_wait(step, deadline)
             has_waited = True
         return has_waited
 
@@ -101,6 +121,29 @@ class GivenUpWrites:
                 await wait_until(self._calls, deadline, partial(session.wait_until_acked, last), BEHIND_OTHERS)
                 return
         self.forget(session, number, acked)
+
+    async def _fence_commits(self, deadline: float) -> None:
+        commits = islice(self._commits.copy().items(), MAX_COMMIT_FENCES)
+        fences = [self._fence_commit(commit_id, key, deadline) for commit_id, key in commits]
+        for error in await asyncio.gather(*fences, return_exceptions=True):
+            if error is not None:
+                raise error
+
+    async def _fence_commit(self, commit_id: bytes, key: bytes, deadline: float) -> None:
+        """Use up the id with a commit that deletes an empty range. One without writes would not be recorded."""
+        key = max(key, b"\0\0")  # A range that ends with a single zero byte has no end.
+        request = etcd.CommitRequest(request=commit_id, writes=[etcd.Write(key=key, range_end=key, delete=True)])
+        seconds = seconds_until(self._calls, deadline)
+        try:
+            await self._calls.unary(COMMIT, request, seconds, repeatable=True, retries_overloaded=False)
+        except PermissionDenied:
+            pass  # The keyspace makes sure that it denies the earlier commit, too.
+        except OutcomeUnknown as error:
+            raise not_sent(self._calls, NO_RESPONSE) from error
+        except NotExecuted as error:
+            if _NOT_SHARDED not in str(error):
+                raise
+        del self._commits[commit_id]
 
 
 def no_change(key: bytes) -> etcd.TxnRequest:

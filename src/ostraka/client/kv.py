@@ -38,6 +38,7 @@ RANGE: Final = "/etcdserverpb.KV/Range"
 DELETE: Final = "/etcdserverpb.KV/DeleteRange"
 TXN: Final = "/etcdserverpb.KV/Txn"
 COMPACT: Final = "/etcdserverpb.KV/Compact"
+COMMIT: Final = "/ostraka.v1.Transactions/Commit"
 PAGE: Final = 1000  # Default number of keys in one request of a scan.
 MAX_REVISION_WAIT: Final = 2.0  # Seconds for which a scan asks for a member that has its revision.
 

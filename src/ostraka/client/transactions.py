@@ -27,7 +27,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.inline import is_inline, to_loop
 from ostraka.client.durations import Seconds
-from ostraka.client.kv import DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
+from ostraka.client.kv import COMMIT, DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
@@ -54,7 +54,6 @@ from ostraka.errors import (
 )
 from ostraka.model.decimal_text import add_to_text
 
-COMMIT: Final = "/ostraka.v1.Transactions/Commit"
 RESERVE: Final = "/ostraka.v1.Transactions/Reserve"
 UNCOMMITTED: Final = (1 << 62) - 1
 """The revision of a transaction's own writes in its reads, until it commits. It is greater than all others."""
@@ -162,11 +161,18 @@ class CommitSessions:
 
     async def commit(self, request: etcd.CommitRequest) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
-        if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
-            await self.pool.fence_given_up()
+        if self._calls.has_session:
             return await self._calls.unary(COMMIT, request, repeatable=True)
-        queue = self._reserved_queue if request.reservation else self._unreserved_queue
-        return await self.pool.write(queue, COMMIT, request, None)
+        if not self._calls.is_sharded:
+            queue = self._reserved_queue if request.reservation else self._unreserved_queue
+            return await self.pool.write(queue, COMMIT, request, None)
+        await self.pool.fence_given_up()
+        try:
+            return await self._calls.unary(COMMIT, request, repeatable=True)  # The keyspace remembers its id.
+        except BaseException as error:
+            if not isinstance(error, NotExecuted):
+                self.pool.given_up.add_commit(request)
+            raise
 
     async def txn(self, make: Callable[[int], etcd.TxnRequest]) -> Any:
         """Send a `TxnRequest` until its outcome is known. It has no id, so it needs a session in each keyspace.

@@ -10,7 +10,8 @@ from typing import Any, Final, NamedTuple
 from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.api.ttl_leases import key_ttl_of, new_ttl_lease_id
-from ostraka.client.transactions import COMMIT, RESERVE
+from ostraka.client.kv import COMMIT
+from ostraka.client.transactions import RESERVE
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     Command,

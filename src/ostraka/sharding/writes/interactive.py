@@ -161,6 +161,8 @@ class Committer:
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
                 commit = self._memory.run(partial(with_capacity_for, changes, commit))
             done = yield from commit
+            if isinstance(done, ExecutedBefore):  # That call may have had other writes, to use up the id.
+                return Committed(done.timestamp)
             assert isinstance(done, Outcome | TxnDone), f"a commit has ended with {done}"
             timestamp = done.revision if isinstance(done, TxnDone) else done.timestamp
             return Committed(timestamp, last_writes.omitted + list(values.values()).count(None))
@@ -169,7 +171,7 @@ class Committer:
                 self._attempts.queues.leave(key, 0 if values[key] is None else timestamp)
 
     def _attempt(self, snapshot: Snapshot, footprint: Footprint, request: CommitId, retries: Retries) -> Work[Reply]:
-        """Returns the commit's `Outcome`, or the reason to try again. Raises if no attempt can succeed."""
+        """Returns an `Outcome`, `ExecutedBefore`, or the reason to try again. Raises if no attempt can succeed."""
         start = request.start
         retries.first_start = request.first_start
         yield from self._attempts.await_turn(retries, footprint)
@@ -194,7 +196,7 @@ class Committer:
             raise Refused(f"{reply.message}: the transaction was not executed")
         if isinstance(reply, Outcome):
             return Outcome(ABORTED)
-        return Outcome((yield from self._earlier_result(request, reply)).timestamp)
+        return ExecutedBefore((yield from self._earlier_result(request, reply)).timestamp)
 
     def _last_writes(
         self,

@@ -166,7 +166,7 @@ class CommitSessions:
         if not self._calls.is_sharded:
             queue = self._reserved_queue if request.reservation else self._unreserved_queue
             return await self.pool.write(queue, COMMIT, request, None)
-        await self.pool.fence_given_up()
+        await self.pool.fence_given_up(self._calls.timeout)
         try:
             return await self._calls.unary(COMMIT, request, repeatable=True)  # The keyspace remembers its id.
         except BaseException as error:

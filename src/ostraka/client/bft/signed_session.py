@@ -67,7 +67,11 @@ class _Session(ClusterSession):
         self.key: Final = key
         self.is_current: Final = is_current  # False for a session from before command version 13.
         self.is_confirmed = is_current  # False while only one member has named its id.
-        self.given_up: Final[set[int]] = set()  # The numbers of writes that have ended without an answer.
+        self.given_up: set[int] = set()  # The numbers of writes that have ended without an answer, and are not fenced.
+
+    def forget_fenced(self, number: int, acked: int) -> None:
+        """Record that the cluster has processed a request with these numbers."""
+        self.given_up = {other for other in self.given_up if other > acked and other != number}
 
     async def wait_for_capacity_until(self, deadline: float) -> None:
         """Wait for a free slot in the window. Raises NotExecuted at the deadline."""
@@ -98,8 +102,8 @@ class SignedSession:
         batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
         writes_keys = not only_reads and isinstance(command, Put | DeleteRange | Txn | CommitTransaction)
-        if writes_keys and (self._writes.has_given_up or (self._session is not None and self._session.given_up)):
-            await self._fence_given_up(deadline)
+        if writes_keys:
+            await self.fence_given_up(deadline)
         if batches is not None and (session := await self._current_session(deadline)).is_current:
             # A batch outlives its callers. So a write waits here, where it ends with its caller.
             if batches is self._writes:
@@ -110,21 +114,28 @@ class SignedSession:
             reply = await self._execute_alone(payload, deadline, writes_keys)
         return reply
 
-    async def _fence_given_up(self, deadline: float) -> None:
-        """Make sure that no write that was given up is executed after the next one: see `client.given_up_writes`."""
+    async def fence_given_up(self, deadline: float, is_own: bool = True) -> None:
+        """Make sure that no write that was given up is executed after the next one: see `client.given_up_writes`.
+
+        `is_own`: the next write is in this session, so it can acknowledge them.
+        """
+        if not (self._writes.has_given_up or (self._session is not None and self._session.given_up)):
+            return
         async with _before_sending(deadline), self._fencing:
             await self._writes.wait_for_given_up()
             while (session := self._session) is not None and session.given_up:
-                number, acked = max(session.given_up), session.acked
-                if number > acked:  # The next request can't acknowledge it, so it is used up.
-                    empty = self._signed(Request(b"", session.client, number, acked), session.key)
-                    try:
-                        reply = await self._replies.agreed(empty, deadline)
-                    except OutcomeUnknown as error:
-                        raise NotExecuted(f"the request was not sent: {error}") from None
-                    if isinstance(reply, Outcome):
-                        raise error_of("the members", reply, writes=False)
-                session.given_up.discard(number)
+                number = max(session.given_up)
+                if is_own and number <= session.acked:
+                    return
+                acked = min(session.acked, number - 1)
+                empty = self._signed(Request(b"", session.client, number, acked), session.key)
+                try:
+                    reply = await self._replies.agreed(empty, deadline)  # This uses up the number.
+                except OutcomeUnknown as error:
+                    raise NotExecuted(f"the request was not sent: {error}") from None
+                if isinstance(reply, Outcome):
+                    raise error_of("the members", reply, writes=False)
+                session.forget_fenced(number, acked)
 
     def _batches_for(self, command: Command) -> Batches | None:
         if is_read(command):
@@ -144,6 +155,8 @@ class SignedSession:
                     if writes_keys:
                         session.given_up.add(number)
                     raise
+            if not isinstance(reply, Outcome):
+                session.forget_fenced(number, acked)
             is_outdated = not session.is_current and _lacks_user(reply)
             if reply not in _NO_SESSION and not is_outdated:
                 session.is_confirmed = True

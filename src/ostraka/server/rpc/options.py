@@ -59,6 +59,7 @@ LEVELED_METHODS: Final = frozenset(
 )
 """The methods of the default keyspace that take a consistency level or a session."""
 _LEVELED_SHARDED_METHODS: Final = frozenset(("/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"))
+_LEVEL_KEYS: Final = frozenset((CONSISTENCY, SESSION, MAX_STALENESS, MAX_WAIT))
 _NAMES: Final = ", ".join(Consistency)
 
 
@@ -133,17 +134,20 @@ def has_levels(rpc: Rpc) -> bool:
 
 def names_level(head: RequestHead) -> bool:
     """True if a call with this head names a consistency level or a session."""
-    return not {CONSISTENCY, SESSION, MAX_STALENESS, MAX_WAIT}.isdisjoint(head.metadata)
+    return not _LEVEL_KEYS.isdisjoint(head.metadata)
 
 
-@lru_cache(maxsize=1024)
 def level_of(cluster: int, head: RequestHead) -> ReadLevel | None:
     """The consistency level that a call names, if any. Raises CallRefused.
 
     Without `ostraka-consistency`, the level follows from the limits that are given.
     """
-    if not names_level(head):
-        return None
+    # Each write in a session has a head of its own, which would only pass through the cache.
+    return _named_level(cluster, head) if names_level(head) else None
+
+
+@lru_cache(maxsize=1024)
+def _named_level(cluster: int, head: RequestHead) -> ReadLevel:
     metadata = head.metadata
     staleness, session = metadata.get(MAX_STALENESS), metadata.get(SESSION, "")
     implied = Consistency.SESSION if staleness is None else Consistency.BOUNDED

@@ -127,4 +127,5 @@ def test_a_step_of_a_saga_is_one_request():
 
     saga, requests = recipes.Saga("trip"), Counter()
     simulate(program())
-    assert requests[11] - requests[1] == 10
+    assert requests[11] - requests[2] == 9
+    assert requests[1] == requests[2], "the first run also registers a session"

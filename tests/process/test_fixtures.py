@@ -76,7 +76,9 @@ def test_a_recording_has_messages_logs_calls_and_faults(
 
     async def cancel_a_put() -> None:
         async with cluster.async_client(follower) as client:
-            await client.get("other", consistency="eventual")  # Connects the client.
+            await client.put("other", "v", timeout=DURING_FAULTS)  # Registers its session.
+            cluster.partition([follower])
+            await client.get("missing", consistency="eventual")
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(client.put("k", "late"), 0.05)
 
@@ -86,7 +88,6 @@ def test_a_recording_has_messages_logs_calls_and_faults(
         client = cluster.client(timeout=DURING_FAULTS)
         client.put("k", "v")
         assert client.get("k").value == b"v"
-        cluster.partition([follower])
         asyncio.run(cancel_a_put())
         cluster.pause(follower)
         checks.clear()
@@ -102,13 +103,16 @@ def test_a_recording_has_messages_logs_calls_and_faults(
     [run], number = only(trace.Run), int(follower.name[1:])
     assert run.nodes == (1, 2, 3)
     assert [(call.asks, answer.how, answer.done) for call, answer in zip(*map(only, CALLS), strict=True)] == [
+        ("register", "done", True),
         ("put k v", "done", True),
         ("get k", "v", True),
-        ("get other eventual", "0 keys", True),
+        ("register", "done", True),
+        ("put other v", "done", True),
+        ("get missing eventual", "0 keys", True),
         ("put k late", "cancelled", None),
     ]
     put, get, *_ = only(trace.TookEffect)
-    assert put.index <= get.index and only(trace.Called)[0].at <= put.moment <= only(trace.Answered)[0].at
+    assert put.index <= get.index and only(trace.Called)[1].at <= put.moment <= only(trace.Answered)[1].at
     stored = {
         (log.node, entry.index) for log in only(trace.LogChanged) for entry in log.entries if entry.what == "put k v"
     }

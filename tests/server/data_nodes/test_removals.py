@@ -26,12 +26,13 @@ async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
         [member] = await machines.found(1)
         await member.command("keyspace", "create", "orders", "--sharded", "--groups=1", "--replicas=1")
         node = await machines.join("d", member, "--election-timeout=20000")  # Its calls wait for long.
-        await node.put(keyspace="orders")
+        writer = await machines.enter_async_context(node.client(keyspace="orders"))
+        await writer.put("first")  # Registers its session.
         await member.command("node", "drain", "d")
         calls, held = member.server.host.links.calls, []
         with monkeypatch.context() as patch:
             patch.setitem(calls.servers, 2, lambda *step: held.append(step))
-            put = asyncio.create_task(node.put("last", keyspace="orders"))
+            put = asyncio.create_task(writer.put("last"))
             await until(lambda: any(each.rpc.writes for each in node.server.member.pending_calls))
             async with member.client() as client:
                 assert (await call(client, "/ostraka.v1.Nodes/Remove", node="d")).removed

@@ -132,7 +132,7 @@ async def check_measurements(server, config):
     server.node.monitor._ranges.take_loads = lambda seconds: []  # It would reset the counts.
     ranges, sampler = Ranges(server.member), Sampler(server.member, server.listener.traffic.lateness, ProcessStats())
     async with AsyncClient(config.listen_client_urls, timeout=WHILE_STARTING, keyspace="k") as client:
-        await client.get("a")
+        await client.put("a", "")  # Registers its session.
         ranges.take_loads(1), sampler.take(0, 1)
         await client.put("a", "")
         await asyncio.gather(*map(client.get, "axyz"))

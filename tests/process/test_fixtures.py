@@ -61,6 +61,17 @@ def steady_leaders():
         yield
 
 
+RECORDED_CALLS = [
+    ("register", "done", True),
+    ("put k v", "done", True),
+    ("get k", "v", True),
+    ("register", "done", True),
+    ("put other v", "done", True),
+    ("get missing eventual", "0 keys", True),
+    ("put k late", "cancelled", None),
+]
+
+
 def test_a_recording_has_messages_logs_calls_and_faults(
     ostraka_shared_cluster: ClusterUnderTest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,15 +113,8 @@ def test_a_recording_has_messages_logs_calls_and_faults(
 
     [run], number = only(trace.Run), int(follower.name[1:])
     assert run.nodes == (1, 2, 3)
-    assert [(call.asks, answer.how, answer.done) for call, answer in zip(*map(only, CALLS), strict=True)] == [
-        ("register", "done", True),
-        ("put k v", "done", True),
-        ("get k", "v", True),
-        ("register", "done", True),
-        ("put other v", "done", True),
-        ("get missing eventual", "0 keys", True),
-        ("put k late", "cancelled", None),
-    ]
+    calls = [(call.asks, answer.how, answer.done) for call, answer in zip(*map(only, CALLS), strict=True)]
+    assert calls == RECORDED_CALLS
     put, get, *_ = only(trace.TookEffect)
     assert put.index <= get.index and only(trace.Called)[1].at <= put.moment <= only(trace.Answered)[1].at
     stored = {

@@ -63,8 +63,8 @@ class GivenUpWrites:
         keys = {**self.by_session.get(session, {}), number: written_key(request)}
         # The fence of an acknowledged number also covers all lower ones. So a long outage does not fill the memory.
         acked = session.acked
-        lowest = max([number for number in keys if number <= acked], default=0)
-        self.by_session[session] = {number: key for number, key in keys.items() if number >= lowest}
+        lowest = max([other for other in keys if other <= acked], default=0)
+        self.by_session[session] = {other: key for other, key in keys.items() if other >= lowest}
         if isinstance(request, etcd.CommitRequest):  # The endpoints may be the ports of a sharded keyspace.
             self.add_commit(request)
 

@@ -25,6 +25,8 @@ def helper(): return seconds() or helper()
 def log_duration(name, elapsed):
     if elapsed > 1: log.warning("%s is slow: %s", name, elapsed)
 
+def push(items, value): items.append(value)
+
 def timed(method):
     @functools.wraps(method)
     def wrapper(self, *arguments):
@@ -68,6 +70,13 @@ class Base:
     def _new_id(self): return uuid.uuid4()
     def _keep(self, value=None): self.items[1] = value or time.time()
     def _log_since(self, start): log.info(self._text(time.time() - start))
+    def _record(self, value): log.info(value); self.items[1] = value
+    def _pass_on(self, *values): copy = values; self._record(*copy)
+    def _log_again(self, elapsed): logging.info(elapsed); self._log_again(elapsed)
+    @timed
+    def _log_timed(self, elapsed): self.logger.info("%s %s", self.items, elapsed)
+    @timed
+    def _record_timed(self, value): self.last = value
     @staticmethod
     def _text(elapsed): return str(elapsed)
     @ostraka.read
@@ -102,6 +111,13 @@ def inputs_of(source, path):
         ("a = time.monotonic(); b = a + 1; log.info(a); self.deadline = b", "Base.pay", "the clock"),
         ("if time.time() > 1: raise ValueError", "Base.pay", "the clock"),
         ("heapq.heappush(self.queue, time.time())", "Base.pay", "the clock"),
+        ("self._record(time.time())", "Base.pay", "the clock"),
+        ("self._record(str(uuid.uuid4()))", "Base.pay", "random numbers"),
+        ("start = time.time(); self._record(value=time.time() - start)", "Base.pay", "the clock"),
+        ("self._pass_on(time.time())", "Base.pay", "the clock"),
+        ("self._record_timed(time.time())", "Base.pay", "the clock"),
+        ("push(self.queue, time.time())", "Base.pay", "the clock"),
+        ("log.info(self._record(time.time()))", "Base.pay", "the clock"),
         ("self._keep(coin)", "Base._keep", "the clock"),
         ("self._text(1).times.append(time.time())", "Base.pay", "the clock"),
         ("if time.time() > 1: self.other()", "Base.pay", "the clock"),
@@ -144,6 +160,7 @@ def test_the_input_of_a_write_is_found(body, location, name, tmp_path):
         "start = time.perf_counter(); self.items[1] = 1; log_duration('pay', time.perf_counter() - start)",
         "start = time.time(); self.items[1] = 1; self._log_since(start)",
         "start = time.time(); Base._log_since(self, start=start)",
+        "self._log_again(time.time()); self._log_timed(time.time())",
         "return Coin(**coin.fields), Note(*coin.values), time.strftime(*coin.format)",
     ],
 )

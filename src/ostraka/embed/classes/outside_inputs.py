@@ -57,6 +57,7 @@ _CONTAINER_METHODS: Final = {name for kind in (dict, list, set, str) for name in
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
 _BARE_CALL: Final = ast.Call(ast.Name("factory"), [], [])
 
+_Scope = dict[str, Any]
 _End = tuple[int | None, int | None]
 """The line and the column at which an expression ends. They connect an instruction with its source."""
 
@@ -80,6 +81,7 @@ class InputSearch:
         self._is_library: Final = walk.is_library
         self._other_classes: Final = [cls for cls in walk.classes.values() if cls not in type(instance).__mro__]
         self._files: Final[dict[str, dict[tuple[str, int], ast.AST]]] = {}
+        self._loggers: Final[dict[tuple[FunctionType, int], bool]] = {}  # By a helper, and the id of its receiver.
 
     def in_constructor(self) -> str:
         """The first input of the initial state, with its location; "" if there is none."""
@@ -127,16 +129,12 @@ class InputSearch:
         scope = _without_locals(_scope_of(method.value), code)
         if code.co_qualname.startswith("__create_fn__"):  # A generated method of a dataclass: see `_constructors`.
             return
-        is_method = code.co_argcount > 0 and _attribute(method.receiver, code.co_name) is method.value
-        own = {name: method.receiver for name in code.co_varnames[:1] if is_method or name in ("self", "cls")}
+        own = _receiver_of(method.value, method.receiver)
         calls: dict[_End, ast.Call] = {}
         reported: set[_End] = set()
         if (source := self._source_of(code)) is not None:
             calls = {_end_of(node.func): node for node in ast.walk(source) if isinstance(node, ast.Call)}
-            reporting = Reporting(
-                source, partial(_is_global_object, scope), partial(_is_helper, scope | own), method.is_reported
-            )
-            reported = set(map(_end_of, reporting.expressions()))
+            reported = set(map(_end_of, self._reported(source, scope, own, method.is_reported)))
 
         for step, owner, value in _named_in(code, scope | own):
             end = (step.positions.end_lineno, step.positions.end_col_offset) if step.positions else (None, None)
@@ -148,6 +146,25 @@ class InputSearch:
                 yield from self._methods_named(use, step.argval)
             else:
                 yield use
+
+    def _reported(self, source: ast.AST, scope: _Scope, own: _Scope, reports_result: bool) -> set[ast.expr]:
+        is_logger = partial(self._is_logger, scope | own)
+        return Reporting(source, partial(_is_global_object, scope), is_logger, reports_result).expressions()
+
+    def _is_logger(self, scope: _Scope, names: list[str]) -> bool:
+        """True for a helper that only reports its arguments. One of a library, or without a source, counts as such."""
+        if (helper := _helper_named(scope, names)) is None:
+            return False
+        if (key := (helper, id(receiver := scope[names[0]]))) not in self._loggers:
+            self._loggers[key] = True  # It may call itself.
+            is_own = not self._is_library(helper.__globals__.get("__name__", ""))
+            if is_own and (source := self._source_of(helper.__code__)) is not None:
+                own, nodes = _receiver_of(helper, receiver), list(ast.walk(source))
+                parameters = {node.arg for node in nodes if isinstance(node, ast.arg)} - own.keys()
+                loads = {node for node in nodes if isinstance(node, ast.Name) and node.id in parameters}
+                inner = _without_locals(_scope_of(helper), helper.__code__)
+                self._loggers[key] = loads <= self._reported(source, inner, own, reports_result=True)
+        return self._loggers[key]
 
     def _overridden(self, use: _Use, name: str) -> Iterator[_Use]:
         cls = use.receiver if issubclass(type(use.receiver), type) else type(use.receiver)
@@ -192,18 +209,25 @@ def _unpacks_arguments(call: ast.Call) -> bool:
     return any(isinstance(argument, ast.Starred) for argument in call.args) or any(not k.arg for k in call.keywords)
 
 
-def _is_global_object(scope: dict[str, Any], names: list[str]) -> bool:
+def _is_global_object(scope: _Scope, names: list[str]) -> bool:
     value = reduce(_attribute, names[1:], scope.get(names[0])) if names else None
     return value is not None and not issubclass(type(value), ModuleType | type) and not _input_name(value)
 
 
-def _is_helper(scope: dict[str, Any], names: list[str]) -> bool:
-    """True for `f`, `module.f` and `self.f`, but not for a method of an object in the state."""
+def _helper_named(scope: _Scope, names: list[str]) -> FunctionType | None:
+    """The function of `f`, `module.f` or `self.f`. None for a method of an object in the state."""
     owner = scope.get(names[0])
     value = reduce(_attribute, names[1:], owner)
-    is_function = any(type(function) is FunctionType for function in (value, *_behind(value)))
+    functions = [function for function in (value, *_behind(value)) if type(function) is FunctionType]
     is_direct = len(names) <= 2 or type(owner) is ModuleType
-    return is_function and is_direct and not (_input_name(owner) or _input_name(value))
+    return functions[-1] if functions and is_direct and not (_input_name(owner) or _input_name(value)) else None
+
+
+def _receiver_of(function: FunctionType, receiver: Any) -> _Scope:
+    """The parameter `self` of a method, with its value. Other functions have none."""
+    code = function.__code__
+    is_method = code.co_argcount > 0 and _attribute(receiver, code.co_name) is function
+    return {name: receiver for name in code.co_varnames[:1] if is_method or name in ("self", "cls")}
 
 
 def _factories(cls: type) -> Iterator[tuple[str, Any]]:
@@ -228,7 +252,7 @@ def _behind(value: Any) -> list[Any]:
     return [getattr_static(value, "__wrapped__", None)]
 
 
-def _scope_of(function: FunctionType) -> dict[str, Any]:
+def _scope_of(function: FunctionType) -> _Scope:
     scope = {"super": super} | function.__globals__
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # It is empty.
@@ -236,11 +260,11 @@ def _scope_of(function: FunctionType) -> dict[str, Any]:
     return scope
 
 
-def _without_locals(scope: dict[str, Any], code: CodeType) -> dict[str, Any]:
+def _without_locals(scope: _Scope, code: CodeType) -> _Scope:
     return {name: value for name, value in scope.items() if name not in code.co_varnames + code.co_cellvars}
 
 
-def _named_in(code: CodeType, scope: dict[str, Any]) -> Iterator[tuple[dis.Instruction, Any, Any]]:
+def _named_in(code: CodeType, scope: _Scope) -> Iterator[tuple[dis.Instruction, Any, Any]]:
     """Each load of a variable or an attribute, with the attribute's owner and the value. None: it is unknown."""
     steps = [instruction for instruction in dis.get_instructions(code) if instruction.opname != "EXTENDED_ARG"]
     module = None

@@ -5,7 +5,7 @@
     if time.perf_counter() - start > 1:
         log.warning("slow")
 
-A helper whose result is not used may only log its arguments, so they count as logged.
+A helper counts as a logger if it only reports its own arguments.
 
 Evidence: tests/embed/test_outside_inputs.py.
 """
@@ -25,16 +25,16 @@ class Reporting:
     """Finds the statements of one function that only report."""
 
     def __init__(
-        self, function: ast.AST, is_global_object: _NameTest, is_helper: _NameTest, reports_result: bool
+        self, function: ast.AST, is_global_object: _NameTest, is_logger: _NameTest, reports_result: bool
     ) -> None:
         """`is_global_object`: True for a dotted name of an object that is no part of the state, such as a metric.
 
-        `is_helper`: True for that of a function in Python, or of a method of `self`.
+        `is_logger`: True for that of a function, or of a method of `self`, that only reports its arguments.
         `reports_result`: the caller only reports the function's result.
         """
         self._nodes: Final = list(ast.walk(function))
         self._is_global_object: Final = is_global_object
-        self._is_helper: Final = is_helper
+        self._is_logger: Final = is_logger
         self._reports_result: Final = reports_result
         shared = {name for node in self._nodes if isinstance(node, ast.Global | ast.Nonlocal) for name in node.names}
         self._variables = {node.id for node in self._nodes if isinstance(node, ast.Name)} - shared
@@ -53,7 +53,7 @@ class Reporting:
         match statement:
             case ast.Expr(ast.Call(ast.Name("print"))):
                 return True
-            case ast.Expr(ast.Call() as call) if self._passes_to_helper(call):
+            case ast.Expr(ast.Call() as call) if self._passes_to_logger(call):
                 return True
             case ast.Expr(ast.Call(ast.Attribute(owner, method) as called)):
                 is_log_call = method in _LOG_METHODS and ast.unparse(owner) != "self"
@@ -66,8 +66,8 @@ class Reporting:
                 return self._reports_result
         return False
 
-    def _passes_to_helper(self, call: ast.Call) -> bool:
-        return bool(call.args or call.keywords) and self._is_helper(ast.unparse(call.func).split("."))
+    def _passes_to_logger(self, call: ast.Call) -> bool:
+        return bool(call.args or call.keywords) and self._is_logger(ast.unparse(call.func).split("."))
 
     def _plain_parts(self, node: ast.AST) -> Iterator[ast.expr]:
         """The expressions within a node, except for those that keep a value, as `self.items.append(value)` does."""
@@ -75,7 +75,7 @@ class Reporting:
             return
         if isinstance(node, ast.Call) and getattr(node.func, "attr", "") not in _LOG_METHODS:
             has_arguments = node.args or node.keywords
-            if has_arguments and _leading_names(node.func)[:1] == ["self"] and not self._passes_to_helper(node):
+            if has_arguments and _leading_names(node.func)[:1] == ["self"] and not self._passes_to_logger(node):
                 return
         if isinstance(node, ast.expr):
             yield node

@@ -203,6 +203,25 @@ def test_a_field_that_a_validator_renames_does_not_undo_a_write():
     assert Codec(User).decode(written).name == "bob" and json.loads(written)["banned"]
 
 
+def test_a_renamed_field_does_not_undo_a_write_that_only_the_class_can_parse():
+    class Item(pydantic.BaseModel):
+        price: Annotated[int, pydantic.PlainSerializer(lambda euros: euros * 100)]
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def from_cents(cls, data):
+            return {"price": data.get("cents", data.get("price")) // 100}
+
+    written = Codec(Item).encode(Item(price=200), b'{"cents": 100, "sold": true}')
+    assert Codec(Item).decode(written).price == 2 and json.loads(written) == {"price": 200, "sold": True}
+
+
+def test_a_generated_secret_is_not_completed_as_stars():
+    codec = Codec(record("model", token=(pydantic.SecretStr, lambda: pydantic.SecretStr(uuid4().hex))))
+    with pytest.raises(ValueError, match="token"):
+        codec.completed(b"{}")
+
+
 def test_only_defaults_that_vary_are_completed(kind):
     item = record(kind, token=(UUID, uuid4))
     codec = Codec(record(kind, items=list[item], at=(datetime, lambda: TWICE), tags=(list[str], list), n=(int, 1)))

@@ -22,7 +22,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Sel
 from ostraka.api import etcd
 from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import outside_writes
-from ostraka.client.awaited import awaited_in, cancelled_tasks
+from ostraka.client.awaited import awaited_in, cancelled_tasks, waiting_task
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.inline import is_inline, to_loop
@@ -204,6 +204,7 @@ class _Write(NamedTuple):
 
 
 _awaited: Final = awaited_in(lambda transaction, _: transaction)
+_awaited_read: Final = awaited_in(lambda transaction, _: transaction, is_read=True)
 
 
 class AsyncTransaction(AsyncBasicKV):
@@ -213,11 +214,14 @@ class AsyncTransaction(AsyncBasicKV):
 
     Raises Conflict if another transaction has changed what this one has read: nothing was written, so run it again.
     Raises OutcomeUnknown only if no member could tell the outcome before the client's timeout.
-    Raises Refused, and writes nothing, if a write or a `require` was not awaited.
+    Raises Refused, and writes nothing, if a write or a `require` has not ended, or if another task waits for a read.
     """
 
     put = _awaited(AsyncBasicKV.put)
     delete = _awaited(AsyncBasicKV.delete)
+    get = _awaited_read(AsyncBasicKV.get)
+    get_prefix = _awaited_read(AsyncBasicKV.get_prefix)
+    range = _awaited_read(AsyncBasicKV.range)
 
     def __init__(self, calls: Calls, attempts: Attempts, sessions: CommitSessions | None = None) -> None:
         self._calls = calls
@@ -232,6 +236,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._writes: Final[dict[bytes, _Write]] = {}
         self._savepoints: Final = Savepoints(self._writes)
         self._expected: Final[list[tuple[Any, list[Savepoint]]]] = []  # See `_expect`.
+        self._readers: Final[dict[Any, asyncio.Task[Any] | None]] = {}  # The reads among them, and their callers.
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
@@ -295,6 +300,7 @@ class AsyncTransaction(AsyncBasicKV):
         finally:
             self._open = False
             self._expected.clear()
+            self._readers.clear()
             if not keeps_reservation:
                 self._sessions.slots.release(self._attempts)
         if refusal is not None:
@@ -304,13 +310,20 @@ class AsyncTransaction(AsyncBasicKV):
             for write in list(self._afterwards.values()) if kind is None else ():  # An unfinished read may add more.
                 await write.store()
 
-    def _expect(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Commit only if this call has ended by then. A caller without a loop is blocking, so it waits anyway."""
+    def _expect(self, call: Coroutine[Any, Any, Any], is_read: bool = False) -> None:
+        """Commit only if this call has ended by then, or is a read for which no other task waits.
+
+        A caller without a loop is blocking, so it waits anyway.
+        """
         if self._open and asyncio._get_running_loop() is not None:
             self._expected.append((call, self._savepoints.current()))
+            if is_read:
+                self._readers[call] = asyncio.current_task()
 
     async def _final_refusal(self) -> str | None:
         """As `_refusal`, but cancelled calls end first: `Task.cancel` only begins that."""
+        if any(call.cr_frame for call, _ in self._expected):
+            await to_loop()  # Their tasks are there.
         refusal = self._refusal()
         if refusal is not None and (tasks := cancelled_tasks(call for call, _ in self._expected if call.cr_frame)):
             await asyncio.wait(tasks, timeout=self._calls.timeout)
@@ -319,9 +332,15 @@ class AsyncTransaction(AsyncBasicKV):
 
     def _refusal(self) -> str | None:
         """The reason why a commit would have only a part of the program's writes and checks."""
+        reads = {}
         for call, savepoints in self._expected:
             if call.cr_frame is not None and not any(savepoint.has_failed for savepoint in savepoints):
-                return f"its call of {call.__name__}() has not ended: await each call before the transaction ends"
+                if call not in self._readers:
+                    return f"its call of {call.__name__}() has not ended: await each call before the transaction ends"
+                reads[call] = self._readers[call]
+        if reads and (task := waiting_task(reads)) is not None:
+            name = getattr(task.get_coro(), "__name__", "a coroutine")
+            return f"the task of {name}() still waits for a read, and may write next: await or cancel that task"
         if self._savepoints.has_failed_writes:
             return (
                 "a transactional function has raised an error in it, and its writes can't be separated from the calls "
@@ -574,6 +593,7 @@ class AsyncTransaction(AsyncBasicKV):
     def _new_scan(self, request: Any, timeout: Seconds | None, level: Level) -> AsyncScan:
         return _TransactionScan(self, request, timeout, level)
 
+    @_awaited_read
     async def _read_page(self, request: Any, timeout: Seconds | None, level: Level) -> Any:
         _refuse_levels(level)
         return await self._range(request, timeout, is_page=True)

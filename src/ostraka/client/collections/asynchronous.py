@@ -73,6 +73,8 @@ class Page(Generic[Row]):
 
 _awaited: Final = awaited_in(lambda collection, _: collection._transaction)
 _awaited_selection: Final = awaited_in(lambda selection, _: selection._rows._transaction)
+_awaited_read: Final = awaited_in(lambda collection, _: collection._transaction, is_read=True)
+_awaited_selection_read: Final = awaited_in(lambda selection, _: selection._rows._transaction, is_read=True)
 
 
 class AsyncCollection(Generic[Row]):
@@ -121,6 +123,7 @@ class AsyncCollection(Generic[Row]):
         bound._transaction, bound._reader = transaction, self._reader_in(transaction)
         return bound
 
+    @_awaited_read
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
         for encoded in self._spellings(key):
@@ -132,6 +135,7 @@ class AsyncCollection(Generic[Row]):
                 await self._indexes.check_lookup(t)
         return None
 
+    @_awaited_read
     async def get_many(self, keys: Iterable[RowKey]) -> list[Row | None]:
         """The rows with these keys, in their order, all at one revision. A missing row is None."""
         return await read_rows(self._reader, [self._spellings(key) for key in key_list(keys)])
@@ -292,10 +296,12 @@ class AsyncCollection(Generic[Row]):
         """
         return AsyncSelection(self, Query().where(self._type, (*conditions, fields)))
 
+    @_awaited_read
     async def find(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> list[Row]:
         """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
         return [row async for rows in self.where(*conditions, **fields)._lookup().batches() for row in rows]
 
+    @_awaited_read
     async def count(self, **selection: Unpack[RangeKeywords]) -> int:
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
         return await self._lookup(selection).count()
@@ -309,6 +315,7 @@ class AsyncCollection(Generic[Row]):
             for row in rows:
                 yield row
 
+    @_awaited_read
     async def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
         return Page(*await self._lookup(selection).page(limit, cursor))
@@ -484,14 +491,17 @@ class AsyncSelection(Generic[Row]):
             for row in rows:
                 yield row
 
+    @_awaited_selection_read
     async def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""
         return await self._lookup(is_ordered=False).count()
 
+    @_awaited_selection_read
     async def first(self) -> Row | None:
         """The first row, or None."""
         return next(iter((await self._lookup().page(1, None))[0]), None)
 
+    @_awaited_selection_read
     async def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
         """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
         return Page(*await self._lookup().page(limit, cursor, offset))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
 
@@ -85,8 +85,23 @@ def running_function(calls: Calls) -> Iterator[None]:
             _running.discard(caller)
 
 
+def noting_function(calls: Calls, function: Callable[..., Any]) -> Callable[..., Any]:
+    """A function with `running_function`, in whatever thread it is called, and in the task that awaits its result."""
+
+    async def finish(result: Awaitable[Any]) -> Any:
+        with running_function(calls):
+            return await result
+
+    def call(*args: Any) -> Any:
+        with running_function(calls):
+            result = function(*args)
+        return finish(result) if inspect.isawaitable(result) else result
+
+    return call
+
+
 def is_in_function(calls: Calls) -> bool:
-    """True if this task or thread runs a `transactional` function of this client."""
+    """True if this task or thread runs a `transactional` function of this client, or a step with a transaction."""
     return bool(_running) and (calls, _task_or_thread()) in _running
 
 

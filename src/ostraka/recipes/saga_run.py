@@ -12,11 +12,13 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ostraka.client import AsyncTransaction, Put, Transaction, tracing
+from ostraka.client.awaited import as_coroutine_function
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped, is_stopping
 from ostraka.client.threads import ThreadShare
+from ostraka.client.transactional import noting_function
 from ostraka.errors import (
     ConfigurationError,
     Interrupted,
@@ -354,11 +356,13 @@ class Run:
     async def _call_with_transaction(
         self, name: str, act: Callable[..., Any], step: Step, transaction: AsyncTransaction
     ) -> Any:
+        calls = transaction._calls
+        noted = noting_function(calls, act)
+        act = as_coroutine_function(noted) if is_async(act) else noted
         if self._thread is None:
             return await self._call_function(name, act, step, transaction)
         if not is_async(act):
             return await self._call_function(name, act, step, Transaction(transaction, self._thread))
-        calls = transaction._calls
         transaction._calls = cast(Calls, ForwardedCalls(calls))
         try:
             return await self._call_function(name, act, step, transaction)

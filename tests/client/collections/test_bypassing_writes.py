@@ -1,4 +1,4 @@
-"""In a `transactional` function, a collection's write without `within` is refused: it would survive the rollback."""
+"""In a function that gets a transaction, a collection's write without `within` is refused."""
 
 import asyncio
 import contextvars
@@ -7,11 +7,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from ostraka.client import AsyncClient
-from ostraka.errors import Refused
+from ostraka.client import AsyncClient, Client
+from ostraka.errors import Refused, Undone
+from ostraka.recipes import Saga
 from tests.virtual.cluster import virtual_cluster
-
-pytestmark = pytest.mark.medium
 
 
 @dataclass
@@ -40,6 +39,7 @@ def member(tmp_path):
         yield cluster
 
 
+@pytest.mark.medium
 def test_each_write_of_a_function_needs_its_transaction(member):
     client = member.client()
     orders = client.collection("orders", Order, key="id")
@@ -64,6 +64,7 @@ def test_each_write_of_a_function_needs_its_transaction(member):
     orders.put(Order(2))
 
 
+@pytest.mark.medium
 def test_other_threads_clients_and_transactions_are_free(member):
     client = member.client()
     orders, elsewhere = (one.collection("orders", Order, key="id") for one in (client, member.client()))
@@ -84,6 +85,7 @@ def test_other_threads_clients_and_transactions_are_free(member):
     assert [order.id for order in orders.scan()] == [2, 3, 4]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)
 async def test_with_asyncio_other_tasks_and_the_function_of_a_rewrite_are_free(endpoint):
     async with AsyncClient(endpoint) as client:
@@ -108,3 +110,40 @@ async def test_with_asyncio_other_tasks_and_the_function_of_a_rewrite_are_free(e
 
         await orders.rewrite("copy", copy)
         assert await copies.find() == [Order(1), Order(3)]
+
+
+def saga_of(name, function):
+    saga = Saga(name, attempts=1)
+    function.__name__ = "book"
+    saga.step(function)
+    return saga
+
+
+@pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)
+def test_a_step_with_a_transaction_needs_it_for_each_write(endpoint):
+    with Client(endpoint) as client:
+        orders = client.collection("orders", Order, key="id")
+        with pytest.raises(Undone, match=REFUSAL):
+            saga_of("bypass", lambda step, t: orders.put(Order(1))).run(client, "1", {})
+        saga_of("within", lambda step, t: orders.within(t).put(Order(2))).run(client, "1", {})
+        saga_of("plain", lambda step: orders.put(Order(3))).run(client, "1", {})
+        assert orders.find() == [Order(2), Order(3)]
+
+
+@pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)
+async def test_an_async_step_with_a_transaction_needs_it_for_each_write_of_its_task(endpoint):
+    async with AsyncClient(endpoint) as client:
+        orders = client.collection("orders", Order, key="id")
+
+        async def bypass(step, t):
+            await orders.put(Order(1))
+
+        async def free(step, t):
+            await orders.within(t).put(Order(2))
+            await asyncio.create_task(copies.put(Order(3)))
+
+        copies = client.collection("copies", Order, key="id")
+        with pytest.raises(Undone, match=REFUSAL):
+            await saga_of("bypass", bypass).run(client, "1", {})
+        await saga_of("free", free).run(client, "1", {})
+        assert (await orders.find(), await copies.find()) == ([Order(2)], [Order(3)])

@@ -408,8 +408,8 @@ class AsyncCollection(Generic[Row]):
         """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
         if self._transaction is None and is_in_function(self._client._calls):
             raise Refused(
-                f"{self.name} was not changed, since this write is in a transactional function, but not in its "
-                "transaction: add .within(t). If it must survive a rollback, make it after the function"
+                f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
+                "add .within(t). If it must survive a rollback, make it after the function"
             )
 
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:

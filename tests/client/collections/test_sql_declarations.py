@@ -108,6 +108,15 @@ def test_a_constraint_that_no_index_can_enforce_is_refused(client, is_table):
     client.collection("users", user_class(is_table, Index("plain", "shop", "email")), key="id")
 
 
+@pytest.mark.parametrize("is_table", [True, False])
+def test_a_partial_unique_index_is_not_advised_to_become_a_full_one(client, is_table):
+    for option in ("postgresql_where", "sqlite_where"):
+        kind = user_class(is_table, Index("active", "email", unique=True, **{option: text("shop > 0")}))
+        with pytest.raises(ValueError, match=r"email as unique in only some rows.* None in the other rows"):
+            client.collection("users", kind, key="id")
+        client.collection("users", kind, key="id", indexes=[unique("email")])  # It enforces more than the class.
+
+
 def test_a_relationship_that_would_be_lost_is_refused(projects, tasks):
     projects.put(Project(id=1))
     tasks.put(Task(id=1, project_id=1))

@@ -6,7 +6,7 @@ import gc
 import threading
 import tracemalloc
 from dataclasses import dataclass, field, make_dataclass, replace
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from typing import Any
 from unittest import mock
 
@@ -265,6 +265,18 @@ def test_a_datetime_takes_a_date_only_where_the_day_and_its_midnight_agree(clien
     conditions = (before(day), at_least(day), between(day, datetime(2026, 3, 3)), after(datetime(2026, 3, 2)))
     assert [ids(visits.where(at=condition)) for condition in conditions] == [[1], [2, 3], [2], [2, 3]]
     assert (visits.count(index="at", start=day), visits.count(index="at", end=day)) == (2, 1)
+
+
+@in_one_keyspace
+def test_the_errors_for_a_date_tell_how_to_select_a_day_in_a_time_zone(client):
+    row_class, zone = make_dataclass("Visit", [("id", int), ("at", datetime)]), timezone(timedelta(hours=9))
+    visits, day = client.collection("visits", row_class, key="id"), date(2026, 3, 2)
+    visits.put_many(row_class(n, datetime(2026, 3, n, 1, tzinfo=zone)) for n in (1, 2, 3))
+    for condition in (between(day, day), at_least(day)):
+        with pytest.raises(ValueError, match=r"datetime\.combine\(day, time\(\), zone\)"):
+            visits.where(at=condition).count()
+    start, end = (datetime.combine(bound, time(), zone) for bound in (day, day + DAY))
+    assert ids(visits.where(at=at_least(start)).where(at=before(end))) == [2]
 
 
 @in_one_keyspace

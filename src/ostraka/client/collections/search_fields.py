@@ -109,7 +109,8 @@ class SearchField:
         if self.stored.kind == "time" and _is_day(value):
             raise ValueError(
                 f"{self.name} is a datetime, so {value} may mean that day or its midnight: give a datetime, or select "
-                f"whole days with where({self.name}=at_least(first_day)).where({self.name}=before(day_after_last))"
+                f"whole days with where({self.name}=at_least(first_day)).where({self.name}=before(day_after_last)). "
+                "If the rows have a time zone, give each day as datetime.combine(day, time(), zone)"
             )
 
     def encode(self, value: Any) -> bytes:

@@ -46,7 +46,7 @@ def require_zone(field: SearchField, bound_has_zone: bool, times: Iterable[Any])
         )
     raise ZoneMismatch(
         f"{field.name} has a time zone in stored rows, but its bound has none: "
-        "give the bound a zone, as with datetime.now(UTC)"
+        "give the bound a zone, as with datetime.now(UTC), or for a date with datetime.combine(day, time(), zone)"
     )
 
 

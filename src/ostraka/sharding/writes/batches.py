@@ -77,8 +77,8 @@ MAX_UNORDERED_PAUSE: Final[Duration] = 50 * MILLISECOND
 """Before command version 15, the longest time for which a batch leaves its keys to other nodes."""
 
 UNDECIDED: Final = (
-    "the request may have been executed, since the group that decides it did not answer in time; read the data to find "
-    "out"
+    "the request may have been executed, since the group that decides it did not answer in time; repeat it only if it "
+    "is idempotent"
 )
 
 

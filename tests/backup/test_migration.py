@@ -306,4 +306,4 @@ def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
         assert main(["snapshot", "status", str(path), "-o", "json"]) == 0
     first = json.loads(capsys.readouterr().out.splitlines()[0])
     assert (first["revision"], first["totalKey"]) == (revision, 1)
-    assert sorted(each.name for each in tmp_path.iterdir()) == ["ours", "scheduled", "saved.db"]
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["ours", "saved.db", "scheduled"]

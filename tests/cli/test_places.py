@@ -60,6 +60,14 @@ def test_a_short_name_for_the_settings_file_begins_no_open_database(variable):
     assert configure([], {variable.replace("OSTRAKA", "ETCD"): "ostraka.yaml"})[0] == configure([], {})[0]
 
 
+@pytest.mark.parametrize("variable", ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE", "OSTRAKA_ROOT_PASSWORD"])
+def test_a_variable_with_a_password_for_root_begins_no_open_database(variable):
+    with pytest.raises(ConfigurationError, match=f"{variable} has no effect.*ostraka auth enable") as refusal:
+        config_of(**{variable: "sesame"})
+    assert "sesame" not in str(refusal.value)
+    assert config_of(**{variable: ""}) == config_of()
+
+
 def test_a_misspelt_variable_does_no_harm_beside_the_right_setting():
     fill("data")
     assert served(OSTRAKA_DATADIR="data", OSTRAKA_DATA_DIR="data") == b"value"

@@ -26,6 +26,7 @@ CLIENT_VARIABLES = tuple(
 """Variables for the commands that connect to a cluster. They are not settings of a server."""
 TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
 PLACES = ("data-dir", "wal-dir", "backup-dir")  # The flags that `places` checks.
+ROOT_PASSWORDS = ("root-password", "root-password-file")  # In Bitnami's image, their variables turn on the login.
 TRUE = ("1", "t", "T", "true", "TRUE", "True")
 FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
@@ -127,6 +128,12 @@ def _from_environment(
                 elif text:
                     settings[name] = Setting(text, variable)
                 continue
+            if name in ROOT_PASSWORDS and environment[variable]:
+                raise ConfigurationError(
+                    f"{variable} has no effect, so the database could be open to all clients: remove it, and enable "
+                    "users with `ostraka user add root` and `ostraka auth enable`, unless you have done so; see "
+                    "docs/operate/users.md#enable-users"
+                )
             warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
             # Images and scripts for etcd have variables of their own, such as ETCD_CONF_FILE.
             similarity = 1.0 if prefix == "ETCD_" else MIN_SIMILARITY

@@ -48,7 +48,7 @@ def local_reads(at):
 
 
 def transactions(at):
-    """[transactions](../use/client.md), [sagas](../use/sagas.md)"""
+    """[transactions](../use/transactions.md), [sagas](../use/sagas.md)"""
     at.call("KV/Txn", "succeeded", success=[{"request_put": {"key": key}} for key in (b"a", at.key)])
     at.run("txn", "SUCCESS", stdin=json.dumps({"success": [{"request_put": {"key": "a"}}]}))
     client, request = at.call("Sessions/Register", "client").client, at.key.ljust(16)

@@ -1,6 +1,6 @@
 """The keys in which clients store collections, locks, queues and sagas. Repair tools and the dashboard read them, too.
 
-Follows:  docs/use/collections.md, recipes.md and sagas.md.
+Follows:  docs/reference/collection-format.md, recipes.md and sagas.md.
 Evidence: tests/backup/test_after_salvage.py.
 """
 

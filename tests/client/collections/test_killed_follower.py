@@ -47,7 +47,7 @@ class Order:
 
 
 def consumer():
-    [example] = BLOCK.findall((ROOT / "docs/use/follow.md").read_text())
+    [example] = BLOCK.findall((ROOT / "docs/reference/follow.md").read_text())
     return ast.unparse(ast.parse(example).body[:-1]) + MAIN
 
 

@@ -135,7 +135,8 @@ def fill(client):
 
 
 def test_the_expiry_of_the_manual_works_in_a_full_database(client):
-    [example] = [each for each in BLOCK.findall((ROOT / "docs/use/collections.md").read_text()) if "Login" in each]
+    page = (ROOT / "docs/reference/collections.md").read_text()
+    [example] = [each for each in BLOCK.findall(page) if "Login" in each]
     *definitions, with_client = ast.parse(example).body
     names = {"client": client}
 

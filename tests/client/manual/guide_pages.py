@@ -5,13 +5,16 @@ from __future__ import annotations
 PAGES = (
     "README.md",
     "docs/use/client.md",
-    "docs/use/collections.md",
-    "docs/use/follow.md",
+    "docs/use/transactions.md",
+    "docs/reference/client.md",
+    "docs/reference/collections.md",
+    "docs/reference/follow.md",
     "docs/start/consistency.md",
     "docs/start/distributed_transactions.md",
     "docs/use/reads.md",
     "docs/use/recipes.md",
     "docs/reference/recipes.md",
     "docs/use/sagas.md",
-    "docs/use/selections.md",
+    "docs/reference/selections.md",
 )
+RELEASED_PAGES = (*PAGES, "docs/use/collections.md", "docs/use/follow.md", "docs/use/selections.md")

@@ -31,7 +31,8 @@ def call(app, method, path, body):
 def test_it_stores_what_the_model_means(endpoint, is_etcd, tmp_path, caplog):
     if is_etcd:
         pytest.skip("etcd has no collections")
-    [example] = [block for block in BLOCK.findall((ROOT / "docs/use/collections.md").read_text()) if "@app." in block]
+    page = (ROOT / "docs/reference/collections.md").read_text()
+    [example] = [block for block in BLOCK.findall(page) if "@app." in block]
     (tmp_path / "app.py").write_text(example.replace("127.0.0.1:2379", endpoint))
     service = runpy.run_path(str(tmp_path / "app.py"))
     app, users = service["app"], service["users"]

@@ -2,7 +2,7 @@
 
 No encoded value is the beginning of another one. So joined values have the order of tuples.
 
-Follows:  docs/use/collections.md, "Encoding of keys".
+Follows:  docs/reference/collection-format.md, "Encoding of keys".
 Evidence: tests/client/collections/test_collection_keys.py.
 """
 

@@ -22,7 +22,7 @@ MAX_PASSIVE_BYTES = 64 << 20  # A member that can't execute a journal of this si
 
 _DISAGREEMENT: Final = Problem(
     "the members can't agree on a checkpoint of the replicated objects, so their journal grows",
-    "make the states and results of all methods deterministic; see docs/use/changing-classes.md#if-members-differ",
+    "make the states and results of all methods deterministic; see docs/reference/class-changes.md#if-members-differ",
 )
 
 

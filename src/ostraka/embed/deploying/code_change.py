@@ -33,7 +33,7 @@ MAX_NAMED_CHANGES: Final = 3
 
 _UNVERIFIED_ADVICE: Final = (
     "that is harmless if the values are only logged, for example. Otherwise check the objects' state, and see "
-    "docs/use/changing-classes.md#repeated-calls"
+    "docs/reference/class-changes.md#repeated-calls"
 )
 
 log = logging.getLogger("ostraka.server")

@@ -33,13 +33,13 @@ ROUTINE_FACTOR: Final = 6  # The interval is this much longer if there is an act
 
 _ADVICE: Final = (
     "an edit has changed the effect of a method, or a method is not deterministic. Pause the calls, and see "
-    "docs/use/changing-classes.md#if-members-differ"
+    "docs/reference/class-changes.md#if-members-differ"
 )
 _ROLLBACK_ADVICE: Final = "check the object's state, and see docs/use/embedding.md#rules-for-replicated-classes"
 _OTHER_OUTCOME: Final = Problem(
     "this member has repeated answered calls of replicated objects with another outcome",
     "that is harmless if a method returns the time, for example. If you have changed a class or a setting, check the "
-    "objects' state, and see docs/use/changing-classes.md#repeated-calls",
+    "objects' state, and see docs/reference/class-changes.md#repeated-calls",
 )
 
 

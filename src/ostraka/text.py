@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, Final
@@ -85,6 +86,15 @@ def _checked(text: str) -> str:
 def printable(text: str) -> str:
     r"""The text on one line, with escapes such as `\n` and `\x1b` in place of control characters."""
     return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def shell_word(word: object) -> str:
+    """One argument in a printed command, quoted so that a shell reads the same text."""
+    text = str(word)
+    if printable(text) == text:
+        return shlex.quote(text)
+    escapes = "".join([f"\\x{byte:02x}" for byte in os.fsencode(text)])
+    return f"$'{escapes}'"
 
 
 def printable_json(text: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import sqlite3
 from contextlib import closing
@@ -71,7 +72,7 @@ REFUSED = {
 
 @pytest.fixture
 def path(tmp_path):
-    return tmp_path / "table"
+    return tmp_path / "a $table's path"
 
 
 @pytest.fixture
@@ -116,8 +117,9 @@ def test_a_rewritten_file_works(path, rows, tool):
 @pytest.mark.parametrize("tool", REFUSED)
 def test_a_refusal_names_the_command_that_repairs_the_file(path, rows, tool):
     REFUSED[tool](path)
-    [(file, statements)] = re.findall(r'`sqlite3 "(.*)" "(.*)"`', refusal(path))
-    assert file == str(path / FILE)
+    [words] = re.findall(r"`sqlite3 (.*)`", refusal(path))
+    file, statements = shlex.split(words)
+    assert file == str(path / FILE) and words == shlex.join([file, statements])
     with closing(open_without_writing(path)) as reader:
         assert rows_of(reader) == rows
     run_script(path, statements)

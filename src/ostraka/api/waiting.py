@@ -5,7 +5,6 @@ Such a node must not answer gRPC while others may serve: etcd's clients would se
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
@@ -13,6 +12,7 @@ from typing import Final
 import msgspec
 
 from ostraka.api.monitoring import Finding
+from ostraka.text import shell_word
 
 WAITING_PATH: Final = "/waiting"
 """GET returns a `Finding` in JSON, or `null` if the node serves. PUT also gives an empty member a `Consent`."""
@@ -45,7 +45,7 @@ def incomplete_warning(
     return (
         f"{NEWER_INCOMPLETE}, so all keyspaces go back to {whole:%Y-%m-%d %H:%M:%S} UTC; the newest backup, of "
         f"{newest:%Y-%m-%d %H:%M:%S} UTC, lacks the {lacks}{INSTEAD}{where} run "
-        f"`ostraka backup restore {shlex.quote(path)} --incomplete{options}`"
+        f"`ostraka backup restore {shell_word(path)} --incomplete{options}`"
     )
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import shlex
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -88,14 +86,6 @@ def readable(data: bytes) -> str:
 def hexadecimal(data: bytes) -> str:
     r"""Bytes as hexadecimal digits in the notation of `etcdctl --hex`, which `printf %b` reads: \x6b\x65\x79."""
     return "".join(f"\\x{byte:02x}" for byte in data)
-
-
-def shell_word(word: object) -> str:
-    """One argument in a printed command, quoted so that a shell reads the same text."""
-    text = str(word)
-    if printable(text) == text:
-        return shlex.quote(text)
-    return f"$'{hexadecimal(os.fsencode(text))}'"
 
 
 def _plain(data: bytes) -> str:

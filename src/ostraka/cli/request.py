@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -38,7 +37,7 @@ from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Ref
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.model.printed_ids import SIGNED_IDS, read_id
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 
 DEFAULT_TIMEOUT = 5.0  # Seconds to wait for a reply.
 RECONNECT_PAUSE = 0.1  # Seconds between two attempts to connect.
@@ -188,7 +187,7 @@ class Parser(argparse.ArgumentParser):
             action = self._option_string_actions.get(name)
             is_known = action is not None and (action.nargs == 0 or "=" in text or index < len(arguments) - 1)
             if text.startswith("-") and text != "-" and not text[1].isdigit() and not is_known:
-                command = f"{self.prog} {shlex.join([*arguments[:index], '--', *arguments[index:]])}"
+                command = " ".join([self.prog, *map(shell_word, [*arguments[:index], "--", *arguments[index:]])])
                 shown = name if name in SECRET_OPTIONS else text
                 message += f"\n{shown} was read as an option. If it is a key or a value, put -- before it"
                 if not any(argument.partition("=")[0] in SECRET_OPTIONS for argument in arguments):

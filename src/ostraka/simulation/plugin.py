@@ -12,7 +12,6 @@ Each run of pytest loads this plugin, so it must work with pytest 6.2 and pluggy
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -21,6 +20,7 @@ import pytest
 
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import require_local
+from ostraka.text import shell_word
 
 if TYPE_CHECKING:
     from ostraka.simulation.cluster.world import World
@@ -95,5 +95,5 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         setattr(item, FAILED, True)
         test = item.nodeid.partition("[")[0]
         report.sections.append(
-            ("seed", f"{seed}; to run it again:\n    pytest {shlex.quote(test)} --ostraka-seed {seed}")
+            ("seed", f"{seed}; to run it again:\n    pytest {shell_word(test)} --ostraka-seed {seed}")
         )

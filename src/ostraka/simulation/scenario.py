@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Final
 
 import msgspec
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
+from ostraka.text import shell_word
 
 MINUTE: Final[Duration] = 60 * SECOND
 TIME_STEP: Final[Duration] = 6 * MILLISECOND  # Resolution of a run's duration: a ten-thousandth of a minute.
@@ -49,4 +49,4 @@ class Scenario(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
             words += ["--faults", ",".join(self.faults) or "none"]
         if self.interventions:
             words += ["--interventions", ",".join(self.interventions)]
-        return shlex.join(words)
+        return " ".join(map(shell_word, words))

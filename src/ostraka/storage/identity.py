@@ -6,7 +6,6 @@ old member is detected, and so is a disk copied from another member.
 
 from __future__ import annotations
 
-import shlex
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -14,6 +13,7 @@ import google_crc32c
 
 from ostraka.errors import Corruption, NewerFormat, WrongIdentity
 from ostraka.storage.disk import Disk, Files, read_whole
+from ostraka.text import shell_word
 
 FILE: Final = "identity"
 FORMAT: Final = 1
@@ -39,7 +39,7 @@ def salvage_advice(directory: Path) -> str:
 
 def recover_command(directory: Path) -> str:
     """The command that saves the data of a single member, in backticks."""
-    old, new = (shlex.quote(f"{directory.absolute()}{suffix}") for suffix in ("", "-recovered"))
+    old, new = (shell_word(f"{directory.absolute()}{suffix}") for suffix in ("", "-recovered"))
     return f"`ostraka recover {old} --data-dir {new}`"
 
 

@@ -31,7 +31,7 @@ from ostraka.model.requests import KEY_BYTES
 from ostraka.system.files import open_file, replace, sync_file
 from ostraka.system.locks import locked_directory
 from ostraka.system.users import is_exposed, make_private_directory, protect_directory
-from ostraka.text import decode_text, read_text
+from ostraka.text import decode_text, read_text, shell_word
 from ostraka.transport.key_file import MADE_BY, read_key_file
 
 CLUSTER_KEYS_FILE: Final = "cluster.pub"
@@ -181,7 +181,7 @@ def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
     if is_exposed(status):
         raise ConfigurationError(
             f"{option}: other users of this machine can read or change {path}, and could sign in its owner's name: "
-            f"run chmod 600 {path}, or make new keys if someone may have read it"
+            f"run chmod 600 {shell_word(path)}, or make new keys if someone may have read it"
         )
     return NodeKey(private)
 

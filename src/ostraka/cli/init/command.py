@@ -31,7 +31,6 @@ from ostraka.cli.init.folders import (
 )
 from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.cli.paths import path_argument
-from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
@@ -46,7 +45,7 @@ from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, parse_s3_url, without_blanks
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.joining import members_file
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379

@@ -11,9 +11,8 @@ import yaml
 
 from ostraka.cli.init.folders import ADMIN, NODE_FILE, Issuer, write_file, write_folder
 from ostraka.cli.init.settings_file import read_value
-from ostraka.cli.printing import shell_word
 from ostraka.errors import ConfigurationError
-from ostraka.text import decode_yaml, read_text
+from ostraka.text import decode_yaml, read_text, shell_word
 
 PODS: Final = "pods"  # The folder of all nodes.
 VALUES_FILE: Final = "values.yaml"

@@ -9,9 +9,9 @@ from typing import Final
 
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, NODE_FILE, Address, Issuer, taken_ports, write_file
 from ostraka.cli.init.settings_file import SettingsFile
-from ostraka.cli.printing import shell_word
 from ostraka.errors import ConfigurationError
 from ostraka.server.connections.sockets import ALL_ADDRESSES
+from ostraka.text import shell_word
 from ostraka.transport.urls import endpoint, is_loopback, is_valid, listen_url
 
 CLIENT_URLS: Final = "advertise-client-urls"

@@ -14,7 +14,6 @@ from ostraka.api.services import KEYSPACE
 from ostraka.cli.init.certificates import generation_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, write_file, write_folder
-from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
@@ -25,6 +24,7 @@ from ostraka.database.access.auth import ROOT
 from ostraka.database.mirror.actions import CLOSED
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Side
+from ostraka.text import shell_word
 
 _AUTH: Final = "/etcdserverpb.Auth/"
 PROBE_TIMEOUT: Final = 2.0  # Seconds for the response of a cluster that is being replaced.

@@ -11,7 +11,6 @@ Evidence: tests/cli/test_one_address.py.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from ostraka.cli.serve.settings import Setting
 from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.server.basics.config import ServerConfig
+from ostraka.text import shell_word
 from ostraka.transport.urls import DIRECTORY_PREFIXES
 
 
@@ -42,7 +42,7 @@ def with_exported_directory(
     if not rejection:
         note_address(exported)
         warnings.append(
-            f"this server uses the directory in OSTRAKA_ENDPOINTS: add `--data-dir {shlex.quote(str(exported))}`, or a "
+            f"this server uses the directory in OSTRAKA_ENDPOINTS: add `--data-dir {shell_word(exported)}`, or a "
             "restart without that export will use another database"
         )
         return replace(config, data_dir=exported)

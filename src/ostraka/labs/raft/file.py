@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from importlib.resources import files
 from pathlib import Path
+
+from ostraka.text import shell_word
 
 
 def create_skeleton(file: Path) -> None:
@@ -18,7 +19,7 @@ def read_source(file: Path) -> bytes:
     try:
         return file.read_bytes()
     except FileNotFoundError:
-        command = f"ostraka lab raft --new {shlex.quote(str(file))}"
+        command = f"ostraka lab raft --new {shell_word(file)}"
         raise ValueError(f"There is no file {file}. Put yours there, or begin anew with `{command}`.") from None
     except OSError as error:
         raise ValueError(f"Your file can't be read: {error}") from error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -26,6 +25,7 @@ from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, Instant, NodeId
 from ostraka.simulation import trace
 from ostraka.testing.directed_runs import MAX_WAIT, SETTINGS
+from ostraka.text import shell_word
 
 SEED: Final = 1
 SETTLING: Final = 20  # Virtual milliseconds in which the members learn of a new leader.
@@ -161,7 +161,7 @@ def _violated(at: Instant, mistake: Mistake) -> trace.Violated:
 def _page(file: Path, introduction: str, steps: list[PageStep], has_server: bool, **data: object) -> str:
     return fill(
         f"Your Raft: {file.name}",
-        name=f"raft {shlex.quote(str(file))}",
+        name=f"raft {shell_word(file)}",
         introduction=introduction,
         runs={"": steps},
         hasServer=has_server,

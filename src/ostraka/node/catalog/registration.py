@@ -31,6 +31,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
+from ostraka.text import shell_word
 from ostraka.transport.urls import same_endpoints
 
 
@@ -115,7 +116,7 @@ def publish_keyspace_urls(host: Host, group: Group, urls: KeyspaceUrls) -> None:
 
 def _waiting_message(node: Node, before: str) -> str:
     urls = ",".join(node.peer_urls)
-    first = urls if node.machine == node.id else "URLS_OF_THE_FIRST_PROCESS"
+    first = shell_word(urls) if node.machine == node.id else "URLS_OF_THE_FIRST_PROCESS"
     return (
         f"node {node.id:x} was at {before}, and waits until the cluster calls it at {urls}: if its server has moved, "
         f"and is stopped at the old address, run `ostraka node update {node.machine:x} --peer-urls {first}`"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Final
 
 from ostraka.backup.complete.series import ForeignBackups, live_seconds
 from ostraka.database.commands import Series
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import HostCore, Problem
+from ostraka.text import shell_word
 
 MAX_NAMED_SERIES: Final = 5
 
@@ -36,9 +36,7 @@ class ForeignBackupFindings:
         named = ", ".join((live or foreign.branches)[:MAX_NAMED_SERIES])
         both = f"the series {named}, while this cluster's is {own.id}"
         # The other cluster has the same finding, so the advice must not presume which of the two is production.
-        retire = (
-            f"run `ostraka backup retire {shlex.quote(location)} --series ID` for the series whose cluster has left"
-        )
+        retire = f"run `ostraka backup retire {shell_word(location)} --series ID` for the series whose cluster has left"
         writer = branches = None
         if live:
             advice = f"give one of the clusters another --backup-dir; then {retire}"

@@ -22,6 +22,7 @@ from ostraka.model.paths import NEEDS_BOTO3, parse_s3_url, require_local, s3_enc
 from ostraka.model.placement import REPAIR_AFTER
 from ostraka.server.basics import identity
 from ostraka.system.processes import needs_posix
+from ostraka.text import shell_word
 from ostraka.transport import tls
 from ostraka.transport.peers.wire import MAX_FRAME
 from ostraka.transport.tls import TlsConfig
@@ -407,7 +408,7 @@ def _check_engine(config: ServerConfig) -> None:
         if signs and path is None:
             raise ConfigurationError(
                 f"--consensus {config.consensus} needs --{flag}, since members sign what they say: make the keys with "
-                f"`ostraka keys init DIR {' '.join(config.initial_cluster)}`"
+                f"`ostraka keys init DIR {' '.join(map(shell_word, config.initial_cluster))}`"
             )
         if path is not None and not signs:
             raise ConfigurationError(f"--{flag}: with --consensus {config.consensus} nothing is signed: leave it out")

@@ -28,6 +28,7 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
 from ostraka.system.files import open_file
+from ostraka.text import shell_word
 from ostraka.transport import clocks
 from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.peers import wire
@@ -292,7 +293,8 @@ def find_member(config: ServerConfig, joined: JoinInfo) -> NodeId:
     listed = "; ".join(f"{info.member:x} at {','.join(info.peer_urls)}" for info in joined.members)
     raise WrongIdentity(
         f"no member of cluster {joined.cluster:x} has the peer URLs {','.join(sorted(mine))} (its members: {listed}): "
-        f"add it first, with `ostraka member add {config.name} --peer-urls {','.join(sorted(mine))}`"
+        f"add it first, with `ostraka member add {shell_word(config.name)} --peer-urls "
+        f"{shell_word(','.join(sorted(mine)))}`"
     )
 
 

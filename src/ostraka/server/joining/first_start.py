@@ -19,7 +19,7 @@ from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.joining import backup_search, bootstrap
 from ostraka.server.joining.waiting.rule import Notice, Search
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import PeerRefusal, ask_roster
 from ostraka.transport.tls import Credentials
@@ -70,9 +70,10 @@ def _refuse_second_cluster(config: ServerConfig, url: str, response: wire.Hello)
     if response.cluster not in (0, config.cluster_id):
         raise ConfigurationError(
             f"the member at {url} belongs to cluster {response.cluster:x}, and this one would begin another, empty "
-            f"cluster. To join it, run `ostraka member add {config.name} --peer-urls "
-            f"{','.join(config.initial_advertise_peer_urls)}` there, and start with the flags that it prints. For a "
-            "new cluster, give all members the same --initial-cluster and --initial-cluster-token, and new directories"
+            f"cluster. To join it, run `ostraka member add {shell_word(config.name)} --peer-urls "
+            f"{shell_word(','.join(config.initial_advertise_peer_urls))}` there, and start with the flags that it "
+            "prints. For a new cluster, give all members the same --initial-cluster and --initial-cluster-token, and "
+            "new directories"
         )
     if response.disowned:
         raise WrongIdentity(

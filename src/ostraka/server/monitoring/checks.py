@@ -19,6 +19,7 @@ from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.needed_space import SLACK, largest_snapshot, snapshot_headroom, warning_threshold
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.rpc.member import Member
+from ostraka.text import shell_word
 
 MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.
 CERTIFICATE_NOTICE: Final = 30 * 86_400
@@ -132,7 +133,8 @@ class Checks:
     def _rotations(self) -> Problems:
         users = {client.user for client in self._process_stats.clients() if self._member.access.is_superseded(client)}
         for user in sorted(users)[:MAX_NAMED_CLIENTS]:
-            advice = f"restart it with the new key, and only then run `ostraka init --finish-rotation {user}`"
+            command = f"ostraka init --finish-rotation {shell_word(user)}"
+            advice = f"restart it with the new key, and only then run `{command}`"
             yield f"certificate old {user}", Problem(f"a client of the user {user} still uses an old key", advice)
 
     def _backup(self, time: float) -> Problems:

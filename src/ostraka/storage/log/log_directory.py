@@ -16,6 +16,7 @@ from ostraka.storage.disk import Disk, Done, Failed, File, Loaded, make_director
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 from ostraka.system.files import OPENER
+from ostraka.text import shell_word
 
 log = logging.getLogger("ostraka.server")
 
@@ -60,7 +61,7 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
     if exists:
         raise ConfigurationError(
             f"--wal-dir: the log of {data_dir} is not in {wal_dir}; it was in {recorded}: give that directory, "
-            f"mount its volume, or move the log: mv {recorded}/wal-* {wal_dir}/"
+            f"mount its volume, or move the log: mv {shell_word(recorded)}/wal-* {shell_word(wal_dir)}/"
         )
     return wal_dir
 
@@ -73,7 +74,7 @@ def _two_logs_advice(data_dir: Path, wal_dir: Path) -> str:
     twice = [path.name for path in sorted(data_dir.glob("wal-*")) if (wal_dir / path.name).exists()]
     if not all((data_dir / name).read_bytes().startswith((wal_dir / name).read_bytes()) for name in twice):
         return "one of them is an older copy, so move its files wal-* to a third directory"
-    return f"finish its move: mv {data_dir}/wal-* {wal_dir}/"
+    return f"finish its move: mv {shell_word(data_dir)}/wal-* {shell_word(wal_dir)}/"
 
 
 def remember_log_directory(disk: Disk, data_dir: Path, wal_dir: Path) -> None:

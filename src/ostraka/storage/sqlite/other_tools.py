@@ -15,6 +15,7 @@ from typing import Final
 from ostraka.errors import ConfigurationError
 from ostraka.storage.sqlite.file import Connection
 from ostraka.storage.table.damage import SQLITE_FILE
+from ostraka.text import shell_word
 
 _COLUMNS: Final = {"records": [(b"id", 1), (b"data", 0)], "garbage": [(b"died", 1), (b"data", 0)]}  # 1: the key.
 _NEW_SCHEMA_VERSION: Final = len(_COLUMNS)  # SQLite counts the statements that have changed the schema.
@@ -59,4 +60,4 @@ def _problem(connection: Connection) -> str:
 
 
 def _command(connection: Connection, statements: str) -> str:
-    return f'`sqlite3 "{connection.path / SQLITE_FILE}" "{statements}"`'
+    return f"`sqlite3 {shell_word(connection.path / SQLITE_FILE)} {shell_word(statements)}`"

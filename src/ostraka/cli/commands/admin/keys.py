@@ -7,11 +7,11 @@ import sys
 from collections.abc import Sequence
 
 from ostraka.cli.paths import path_argument
-from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
 from ostraka.model.faults import faulty
 from ostraka.system.users import make_private_directory
+from ostraka.text import shell_word
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key
 
 

@@ -29,6 +29,7 @@ from ostraka.cli.request import (
 )
 from ostraka.errors import OstrakaError
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_REPLICAS
+from ostraka.text import shell_word
 
 _REPLICAS = integer(1, MAX_REPLICAS)
 _REPLICAS_HELP = "number of machines that store each key, as far as the cluster has so many"
@@ -124,7 +125,7 @@ def delete(arguments: Sequence[str]) -> int:
     if not options.yes:
         parser.error(
             f"this deletes all keys of {options.name}; add --yes to do it, maybe after "
-            f"ostraka snapshot save FILE --keyspace {options.name}"
+            f"ostraka snapshot save FILE --keyspace {shell_word(options.name)}"
         )
     request = etcd.KeyspaceDeleteRequest(name=options.name, force=options.force)
     lines = [f"keyspace {options.name} is deleted"]

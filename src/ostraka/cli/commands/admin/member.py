@@ -10,7 +10,6 @@ from urllib.parse import quote
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client, public_key
-from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
@@ -31,7 +30,7 @@ from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 from ostraka.transport.urls import listen_url
 
 MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)

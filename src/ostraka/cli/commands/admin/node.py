@@ -14,7 +14,7 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.request import DONE, Table, call_when_ready, command_parser, print_error, print_reply
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 
 POLL_INTERVAL: Final = 0.5  # Seconds between two questions for the progress.
 BLOCKED_TIMEOUT = 15.0  # Seconds for which a drain may be blocked, as by a restart, before the command gives up.
@@ -120,7 +120,7 @@ def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -
         elif time.monotonic() - unblocked_at >= BLOCKED_TIMEOUT:
             raise Refused(
                 f"the node is not drained, since {blocker}: start or add a node, or delete data or a keyspace; the "
-                f"draining then continues, unless you run `ostraka node drain {options.node} --cancel`"
+                f"draining then continues, unless you run `ostraka node drain {shell_word(options.node)} --cancel`"
             )
         time.sleep(POLL_INTERVAL)
 

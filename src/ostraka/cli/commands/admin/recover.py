@@ -23,7 +23,6 @@ from ostraka.backup.restoring.new_directory import ROOT_PASSWORD_FILE
 from ostraka.backup.saving.export import backup
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
 from ostraka.cli.paths import path_argument
-from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
@@ -40,7 +39,7 @@ from ostraka.sharding.commands import ALL_KEYS
 from ostraka.storage.disk import LOCK
 from ostraka.system.users import ROOT, is_root, make_private_directory
 from ostraka.system.whole_files import WholeFile
-from ostraka.text import printable
+from ostraka.text import printable, shell_word
 from ostraka.transport.urls import WORKERS_LOCK
 
 DESCRIPTION: Final = """\

@@ -13,11 +13,12 @@ from ostraka.cli.backup.commands import add_branch_options
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
-from ostraka.cli.printing import print_as, shell_word
+from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, confirm, print_error
 from ostraka.cli.times import add_past_options
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.text import shell_word
 
 SHOWN_CHANGES: Final = 20  # Maximum number of printed changes without --dry-run.
 

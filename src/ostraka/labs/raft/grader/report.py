@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import textwrap
 from collections.abc import Callable
 from contextlib import closing, nullcontext
@@ -18,6 +17,7 @@ from ostraka.labs.raft.grader.stages import STAGES
 from ostraka.labs.raft.process import RaftProcess
 from ostraka.labs.raft.view import failure_page
 from ostraka.labs.raft.worker import Parent
+from ostraka.text import shell_word
 
 WIDTH: Final = 100  # Maximum width of the text.
 
@@ -124,8 +124,8 @@ def _text_of(mistake: Mistake) -> str:
 
 
 def grade_command(file: Path) -> str:
-    return f"ostraka lab raft --grade {shlex.quote(str(file))}"
+    return f"ostraka lab raft --grade {shell_word(file)}"
 
 
 def view_command(file: Path) -> str:
-    return f"ostraka lab raft {shlex.quote(str(file))} --view --open"
+    return f"ostraka lab raft {shell_word(file)} --view --open"

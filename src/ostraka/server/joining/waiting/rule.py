@@ -9,7 +9,6 @@ Evidence: tests/server/joining/test_bootstrap_rule.py. Design: docs/decisions/00
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from enum import Enum, auto
@@ -20,6 +19,7 @@ import msgspec
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import RESTORE_COMMAND, START_EMPTY_COMMAND, Consent, incomplete_warning, waits_for
 from ostraka.database.commands import Series
+from ostraka.text import shell_word
 from ostraka.transport.urls import endpoint, is_valid
 
 LOST_MAJORITY: Final = "if most have lost their data, keep the directories of the others for `ostraka recover`"
@@ -42,7 +42,7 @@ class Tip(msgspec.Struct, frozen=True):
     @property
     def arguments(self) -> str:
         """The arguments of `ostraka backup restore` that take it."""
-        return shlex.quote(self.path) + (" --incomplete" if self.missing else "")
+        return shell_word(self.path) + (" --incomplete" if self.missing else "")
 
     def outranks(self, other: Tip) -> bool:
         """True if both are of one branch, and a restore prefers this one: a complete one, and then the newer one."""
@@ -216,7 +216,7 @@ def _wait_for_members(absent: Mapping[str, Peer], empty: list[Notice]) -> Findin
         what = f"the members at {urls}, which don't answer, and may have data"
         advice = "start them, and check their peer URLs; go on without them only if their data is gone for good"
     if _tips(empty) or any(notice.has_run for notice in empty):
-        return waits_for(what, f"{advice}; {_choices(empty, ' --without ' + shlex.quote(','.join(absent)))}")
+        return waits_for(what, f"{advice}; {_choices(empty, ' --without ' + shell_word(','.join(absent)))}")
     return waits_for(what, f"{advice}: take them out of each --initial-cluster, and of any file *.members")
 
 

@@ -1,5 +1,6 @@
 """The stories of the chart. Where the manual has a procedure, they run its commands."""
 
+import json
 import re
 import threading
 from contextlib import closing, contextmanager
@@ -20,6 +21,7 @@ RELEASES = {
     "applied": ("8b6a9973", "0.6.0"),
     "rollback": ("8b6a9973", "0.6.0"),
     "unattended": ("8b6a9973", "0.6.0"),
+    "typos": ("8b6a9973", "0.6.0"),
 }
 """The commit and the image's tag with which a story begins."""
 SHOP = {"config": "cluster/shop/client.yaml"}
@@ -291,7 +293,19 @@ def unattended(cluster):
     assert "kept" in cluster.ostraka("get key") and "acknowledged" in cluster.ostraka("backup acknowledge")
 
 
+def typos(cluster):
+    """An earlier chart has accepted unknown values. The refusal's advice removes them, and keeps the others."""
+    cluster.run("helm install db release/deploy/helm/ostraka -n data --set replicaCount=1,backup.url=b,tls.enabled=1")
+    command = "helm upgrade db deploy/helm/ostraka -n data --no-hooks"
+    refusal = cluster.run(f"{command} --reuse-values", fails='["backup","tls.enabled"] are unknown')
+    [advice] = re.findall(r"installed release with (.*?);", refusal)
+    cluster.run(f"{command} {advice.replace('NAME=null', 'backup=null,tls.enabled=null')}")
+    cluster.run(f"{command} --reuse-values")
+    values = json.loads(cluster.run("helm get values db -n data -o json"))
+    assert values["replicaCount"] == 1 and not values.get("backup") and not values.get("tls", {}).get("enabled")
+
+
 STORIES = {
     each.__name__: each
-    for each in (scaling, refusals, data_nodes, losses, recovery, upgrade, synced, applied, rollback, unattended)
+    for each in (scaling, refusals, data_nodes, losses, recovery, upgrade, synced, applied, rollback, unattended, typos)
 }

@@ -24,7 +24,7 @@
 {{- end -}}
 {{- $problems := list -}}
 {{- if $unknown -}}
-  {{- $problems = append $problems (printf "the values %s are unknown: see values.yaml for the right names, and remove one from an installed release with --set NAME=null" (toJson $unknown)) -}}
+  {{- $problems = append $problems (printf "the values %s are unknown: see values.yaml for the right names, and remove one from an installed release with --reset-then-reuse-values --set NAME=null" (toJson $unknown)) -}}
 {{- end -}}
 {{- range $name := list "data-dir" "wal-dir" -}}
   {{- if not (get ($.Values.settings | default dict) $name | default "/data" | toString | clean | regexMatch "^/data(/|$)") -}}

@@ -2,7 +2,7 @@
 
 These are the ordinary membership changes, with all their checks. The node repeats its request until it is listed, so
 nothing is remembered. A member gets all data, and the token is no password. So with users, a peer certificate must take
-the place of root's login.
+the place of root's login. An operator's removal is not undone: see `services.cluster.removals`.
 
 Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 """
@@ -26,6 +26,7 @@ from ostraka.server.joining import members_file
 from ostraka.server.joining.replacement import remove_lost
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.member_changes import MemberAdd
+from ostraka.server.services.cluster.removals import may_join
 from ostraka.server.services.cluster.service import known_members
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import lacks_data
@@ -37,6 +38,7 @@ NEEDS_CERTIFICATE: Final = (
     "the cluster has users, and the node has shown no certificate of --peer-trusted-ca-file: as root, remove any "
     "member at its address, and run `ostraka member add`"
 )
+WAS_REMOVED: Final = "the member at its address was removed: run `ostraka member add` if you want it back"
 
 log = logging.getLogger("ostraka.server")
 
@@ -102,10 +104,12 @@ class AutoJoin:
         yield Wait(member.group.read_index)  # A lagging member may not know of the users.
         if (member.access.enabled or member.access.is_required) and not has_certificate:
             self._refuse(urls, NEEDS_CERTIFICATE)
-        elif old is None:
+        elif old is not None:
+            yield from self._remove(urls, old)
+        elif may_join(member.group, urls):
             yield from self._add(urls)
         else:
-            yield from self._remove(urls, old)
+            self._refuse(urls, WAS_REMOVED)
 
     def _add(self, urls: tuple[str, ...]) -> Waits[None]:
         member = self._member

@@ -253,9 +253,9 @@ class EmptyMember:
         await self._send_application(url)
         return waits_for(
             "the running cluster to add it",
-            "if its volume is only late, mount it; if the wait lasts, follow the other findings of `ostraka doctor` "
-            f"at a running member; if none explains it, see the log of the member at {url}, "
-            "which needs --auto-join, too; with users, both also need peer certificates",
+            "if its volume is only late, mount it; if it was removed, it needs `ostraka member add`; if the wait "
+            "lasts, follow the other findings of `ostraka doctor` at a running member; if none explains it, see the "
+            f"log of the member at {url}, which needs --auto-join, too; with users, both also need peer certificates",
         )
 
     async def _send_application(self, url: str) -> None:

@@ -40,7 +40,7 @@ def remove_lost(member: Member, old: NodeId) -> Waits[str]:
         risk = _risk(member, old)
         return risk.what if risk else member.buckets.removal_refusal(old)
 
-    change = MemberRemove(member.host, member.group, old)
+    change = MemberRemove(member.host, member.group, old, may_return=True)
     change.blocker = blocker
     refusal = yield from change.run(member.request_timeout // 50)
     return refusal[1] if refusal else ""

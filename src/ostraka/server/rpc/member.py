@@ -111,6 +111,8 @@ class Member:
         self.max_txn_ops: Final = config.max_txn_ops
         self.max_learners = config.max_learners
         self.checks_additions = config.strict_reconfig_check  # A member is added only while enough are connected.
+        # True if a member that is removed here can't return by `--auto-join`. With `--rejoin-id`, that decides instead.
+        self.bars_removed: Final = config.auto_join and not config.rejoin_id
         self.page_cache_bytes = page_cache_bytes  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
         self.space: Final = space
         self.access: Final = AccessControl(host, group)

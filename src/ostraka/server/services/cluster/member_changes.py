@@ -43,6 +43,7 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.monitoring.actors import member_addition
 from ostraka.server.monitoring.call_texts import shown
 from ostraka.server.rpc.calls import refusal_for_error
+from ostraka.server.services.cluster.removals import removal_record
 from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
 from ostraka.transport.http2.errors import Status
@@ -385,6 +386,11 @@ class MemberReplace(MemberAddWithKey):
 class MemberRemove(MemberChange):
     """Remove a member. Its id is never used again."""
 
+    def __init__(self, host: Host, group: Group, node: NodeId, may_return: bool) -> None:
+        """`may_return`: `--auto-join` may add the next node at its address."""
+        super().__init__(host, group, node)
+        self.may_return: Final = may_return
+
     def description(self) -> str:
         return f"remove the member {self.host.timeline.name(self.node)}"
 
@@ -403,6 +409,9 @@ class MemberRemove(MemberChange):
 
     def is_done(self, view: MembershipView) -> bool:
         return self.node not in view.configuration.everyone()
+
+    def preparation(self) -> Command | None:
+        return None if self.group.byzantine else removal_record(self.group, self.node, self.may_return)
 
     def target(self, view: MembershipView) -> Members:
         return view.without(self.node)

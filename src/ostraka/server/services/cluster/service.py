@@ -114,7 +114,7 @@ class Cluster:
         return change
 
     def _remove(self, call: ServerCall, request: etcd.MemberRemoveRequest) -> MemberChange:
-        change = MemberRemove(self.member.host, self.member.group, request.ID)
+        change = MemberRemove(self.member.host, self.member.group, request.ID, not self.member.bars_removed)
         change.blocker = partial(self.member.buckets.removal_refusal, request.ID)
         if not self.member.group.byzantine:  # There, a single faulty member could silence all others.
             change.announce = self._departures.prepare

@@ -94,9 +94,9 @@ def test_two_settings_that_name_different_directories_stop_the_start(other):
     assert served("--data-dir=new", **other) == b"value"
 
 
-def test_an_empty_member_does_not_choose_between_two_places_for_backups():
+def test_an_empty_member_does_not_choose_between_two_places_for_its_log():
     with pytest.raises(ConfigurationError, match="remove the wrong one"):
-        config_of(OSTRAKA_BACKUP_DIR="/one", file="backup-dir: /other")
+        config_of(OSTRAKA_WAL_DIR="/one", file="wal-dir: /other")
 
 
 def test_a_relative_directory_in_a_file_serves_only_where_it_has_data(monkeypatch):

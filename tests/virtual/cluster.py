@@ -72,11 +72,11 @@ class Node:
     def is_running(self):
         return self.process is not None and self.process.poll() is None
 
-    def start(self, *flags):
-        """Start `ostraka serve`, this time with some more flags. It does not wait."""
+    def start(self, *flags, **variables):
+        """Start `ostraka serve`, this time with some more flags or variables. It does not wait."""
         assert not self.is_running
         self._log_start = len(self.output())
-        self.process = self.cluster.spawn(["serve", *self.flags, *flags], self.log, self)
+        self.process = self.cluster.spawn(["serve", *self.flags, *flags], self.log, self, **variables)
 
     def is_ready(self):
         assert self.is_running, f"{self} has ended:\n{self.output()[-2000:]}"
@@ -205,9 +205,9 @@ class Cluster:
         """A client of these nodes, or of all. It is closed with the cluster."""
         return self._opened.enter_context(Client([each.endpoint for each in nodes or self.nodes], **options))
 
-    def spawn(self, words, output, node=None):
+    def spawn(self, words, output, node=None, **variables):
         """Start `ostraka` on a node's machine, or on that of the operator."""
-        variables = {} if node else {"OSTRAKA_ENDPOINTS": ",".join(self.endpoints)}
+        variables |= {} if node else {"OSTRAKA_ENDPOINTS": ",".join(self.endpoints)}
         return self.platform.spawn([*OSTRAKA, *map(str, words)], variables, output, node)
 
     def run(self, *words, code=0):

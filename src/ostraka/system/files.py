@@ -202,3 +202,11 @@ def sync_directory(path: Path) -> None:
         directory.sync()
     finally:
         directory.close()
+
+
+def require_writable(directory: Path) -> None:
+    """Raise OSError unless this user can create files in a directory, or create it first. It changes nothing."""
+    path = directory.absolute()
+    nearest = next(filter(os.path.lexists, (path, *path.parents)), path)
+    if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
+        raise OSError(f"{nearest} is no directory in which this user can write")

@@ -56,7 +56,7 @@ def test_an_automatic_restore_needs_all_locations_and_yields_to_an_operator():
     assert not outcome(member("a"), *others).by_consent
     assert outcome(member("a", consent=Consent()), *others).by_consent
     assert "search for backups on a" in outcome(member("a", search=None), *others).what
-    assert "can't be read" in outcome(member("a", search=Search(failure="no answer")), *others).what
+    assert "can't be used" in outcome(member("a", search=Search(failure="no answer")), *others).what
 
 
 @pytest.mark.parametrize("state", Peer)

@@ -195,7 +195,7 @@ def findings(machine, for_root=True):
 async def test_all_tools_show_the_same_findings(tmp_path, capsys):
     (tmp_path / "file").touch()
     async with Machines(tmp_path) as machines:
-        await (member := machines.new("m", f"--backup-dir={tmp_path}/file/backups")).start()
+        await (member := machines.new("m", f"--backup-dir={tmp_path}/file/backups", "--await-restore=false")).start()
         node = await machines.join("d", member, "--max-txn-ops=9")
         node.server.host.report("tear 1", Problem("the keyspace secret is torn", "restore it"))
         wanted = {"backup_failed", "settings", "history"}

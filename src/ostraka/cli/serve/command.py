@@ -225,6 +225,7 @@ def _member_config(settings: Mapping[str, Setting], text: Mapping[str, str]) -> 
         retention=_retention(settings),
         corruption_checks=_corruption_checks(settings),
         backups=_backup_settings(settings, default.backups),
+        unused_backup_dirs=tuple(other.text for other in settings.get("backup-dir", Setting("", "")).overridden),
         repair_after=_duration(settings, ("repair-after",), default.repair_after),
         watch_progress_interval=_duration(
             settings,

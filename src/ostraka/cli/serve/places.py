@@ -36,6 +36,13 @@ def check_places(config: ServerConfig, settings: Mapping[str, Setting], warnings
             if has_data(config, Path(other.text)):
                 raise ConfigurationError(f"{_conflict(given['data-dir'], other)}. The latter has data")
         doubts = [*filter(None, map(_doubt, given.values()))]
+        # An empty member looks for backups in all named places, so those need no choice.
+        doubts += [
+            _conflict(setting, other)
+            for name, setting in given.items()
+            for other in setting.overridden
+            if name != "backup-dir"
+        ]
         if "data-dir" not in given:
             doubts += _doubts_of_default(config, settings)
         if doubts and not has_data(config, config.data_dir):
@@ -58,8 +65,6 @@ def _doubt(setting: Setting) -> str:
     text, source = setting.text, setting.source
     if doubt := spelling_doubt(text, source):
         return doubt
-    if setting.overridden:
-        return _conflict(setting, setting.overridden[0])
     is_relative = "://" not in text and not os.path.isabs(text)
     if setting.is_in_file and is_relative and not re.fullmatch(_DEFAULT_DIRECTORY, text):
         return f"{source} is {text!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"

@@ -157,6 +157,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     retention: Retention = Retention.up_to(0)
     corruption_checks: CorruptionChecks = CorruptionChecks()
     backups: BackupSettings = BackupSettings()
+    unused_backup_dirs: tuple[str, ...] = ()  # Those of overridden settings. An empty member looks there, too.
     max_connections: int = 1 << 20  # Open files and memory usually allow fewer.
     watch_progress_interval: Duration = WATCH_PROGRESS_INTERVAL
     slow_call_time: Duration = 3 * SECOND // 10  # Slower calls are logged.

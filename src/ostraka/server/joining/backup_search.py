@@ -1,7 +1,7 @@
 """An initial member's search for the backups of a lost cluster.
 
 The result is durable before the directory gets an identity, and stays until `backup.auto_restore` has ended. So no
-restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py.
+restart opens the empty cluster. Evidence: tests/clusters/test_empty_nodes.py, test_backup_places.py.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from ostraka.backup.complete.branches import Branch, branches_of
 from ostraka.backup.complete.locations import Location, location_of
@@ -22,9 +24,10 @@ from ostraka.model.ids import SECOND
 from ostraka.model.paths import is_url
 from ostraka.server.backup.auto_restore import PendingRestore
 from ostraka.server.basics import loop_clock
-from ostraka.server.basics.config import ServerConfig
+from ostraka.server.basics.config import BackupSettings, ServerConfig
 from ostraka.server.joining.waiting.rule import Plan, Search, Tip, newest_backup, passed_over
 from ostraka.storage.disk import make_directories
+from ostraka.system.files import require_writable
 from ostraka.system.whole_files import WholeFile
 from ostraka.transport import clocks
 from ostraka.transport.urls import endpoint, is_valid
@@ -74,9 +77,25 @@ class Searches:
         try:
             if self._result is None:
                 self._files = len(location_of(str(self._config.backups.directory)).names())
-            self._result = search(self._config, self._survey)
+            result = search(self._config, self._survey)
+            self._result = result if result.own or result.failure else replace(result, failure=self._doubt())
         except (OstrakaError, OSError) as error:
             self._result = Search(failure=str(error) or type(error).__name__)
+
+    def _doubt(self) -> str:
+        """The reason why backups may exist although the location has none; "" if there is none. Raises as `search`."""
+        config = self._config
+        location = str(config.backups.directory)
+        for other in config.unused_backup_dirs:
+            result = search(replace(config, backups=BackupSettings(other)))
+            if result.own or result.foreign or result.failure:
+                return f"{location} has none of this cluster's, but another setting names {other}, which has backups"
+        if not is_url(location):
+            try:
+                require_writable(Path(location))
+            except OSError as error:
+                return f"{error}, as if a share were not mounted"
+        return ""
 
     def _survey(self, location: Location) -> Survey:
         """Read only the manifests that no earlier search could read."""
@@ -86,7 +105,7 @@ class Searches:
 
 
 async def finds_backups(config: ServerConfig) -> bool:
-    """True if `--backup-dir` has backups with data, or can't be read."""
+    """True if `--backup-dir` has backups with data, or can't be used."""
     return await Searches(config).first() != Search()
 
 

@@ -96,7 +96,7 @@ def _has_backups(response: wire.Hello) -> bool:
 def _refuse_beside_backups(config: ServerConfig, search: Search) -> None:
     """With PBFT, members can't wait for a restore."""
     if search.own or search.failure:
-        found = f"has its backup {search.own[0].path}" if search.own else f"can't be read ({search.failure})"
+        found = f"has its backup {search.own[0].path}" if search.own else f"can't be used ({search.failure})"
         raise ConfigurationError(
             f"{config.data_dir} holds no data, but --backup-dir {found}: if the volume is only late, mount it. If the "
             "cluster runs, start its other members first. If it is lost, run `ostraka snapshot restore`. To begin "

@@ -73,7 +73,7 @@ class Search(msgspec.Struct, frozen=True):
     own: tuple[Tip, ...] = ()  # Saved by a cluster with this member's flags.
     foreign: tuple[Tip, ...] = ()  # Only with `--await-restore`, and without own ones.
     is_automatic: bool = False  # True with `--auto-restore`.
-    failure: str = ""  # The reason why the location can't be read.
+    failure: str = ""  # The reason why the location can't be used.
     cluster: str = ""  # The id of the cluster that has saved the newest own backup, and its voters.
     voters: tuple[str, ...] = ()
     # The last backup of each own branch, if it lacks a part. `own` prefers complete ones.
@@ -187,8 +187,10 @@ def decide(own: Notice, responses: Responses, has_begun: bool = False) -> Plan |
 def _question(empty: list[Notice]) -> Finding | None:
     """The finding if only an operator may let these members bootstrap a cluster."""
     if failed := _failures(empty):
-        advice = f"repair the location or its credentials, and the member goes on by itself; {_choices(empty)}"
-        return waits_for(f"--backup-dir, which may have backups, and can't be read: {failed[0]}", advice, True)
+        advice = (
+            f"mount the location, or repair it or its credentials, and the member goes on by itself; {_choices(empty)}"
+        )
+        return waits_for(f"--backup-dir, which may have backups, and can't be used: {failed[0]}", advice, True)
     only_join = all(notice.only_joins for notice in empty)
     if newest_backup(empty) and not only_join and any(notice.search and notice.search.is_automatic for notice in empty):
         return None

@@ -3,9 +3,10 @@
 import json
 import os
 import re
+import shutil
 import threading
 import time
-from pathlib import Path
+from datetime import UTC, datetime
 
 import pytest
 
@@ -55,16 +56,35 @@ def test_the_disk_of_an_old_data_node_is_replaced(operator):
     operator.check()
 
 
+def recover(operator, member):
+    """Run the page's three lines as a shell would. Returns the output."""
+    member.stop()
+    naming, moving, recovering = [line for line in commands_of(PAGES / "recovery.md") if re.search(r"\bold\b", line)]
+    prefix, date_format = re.fullmatch(r"old=(.+)\$\(date \+(.+)\)", naming).groups()
+    old = prefix + datetime.now(UTC).strftime(date_format)
+    shutil.move(*moving.replace("$old", old).split()[1:])
+    return operator.do(recovering.replace("$old", old))
+
+
+def test_a_second_recovery_has_the_newer_data(operator):
+    [member] = operator.found(1)
+    for value in ("first", "second"):
+        operator.do(f"put incident {value}")
+        printed = recover(operator, member)
+        member = operator.start("n1")
+        for command in re.findall(r"ostraka ((?:keyspace|bucket) .*)", printed):
+            operator.do(command)
+        assert value in operator.do("get incident")
+        check_data(operator.do)
+
+
 def test_a_lost_quorum_is_recovered(operator):
     first, *lost = operator.found(3, OFTEN)
     operator.await_backup()
     for each in lost:
         each.lose_disk()
     assert operator.advice("leader", "no quorum") == ["recover"]
-    first.stop()
-    [(_, data, aside)] = [each.split() for each in commands_of(PAGES / "recovery.md") if each.startswith("mv ")]
-    Path(data).rename(aside)
-    printed = operator.follow("recover cluster/n1/old --data-dir cluster/n1/data --save-keyspaces saved", "recovery")
+    printed = recover(operator, first)
     operator.start("n1", OFTEN)
     assert "n2" not in operator.follow("members", "recovery")
     for host in ("db2.example.com", "db3.example.com"):

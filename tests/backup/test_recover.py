@@ -121,6 +121,17 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path, capsys):
     assert not (tmp_path / "new").exists()
 
 
+def test_the_data_of_an_earlier_incident_is_not_recovered(tmp_path, capsys):
+    old = write(tmp_path / "old", random_database(Random(4)))
+    write(tmp_path / "old/process-2", random_database(Random(5)), member=2)
+    assert main(["recover", old]) == 0
+    shutil.move(write(tmp_path / "data", random_database(Random(6)), cluster=2), old)
+    assert main(["recover", old, "--data-dir", str(tmp_path / "data")]) != 0
+    assert f"contains another one, {tmp_path / 'old/data'}" in capsys.readouterr().err
+    assert not (tmp_path / "data").exists()
+    assert main(["recover", str(tmp_path / "old/data")]) == 0
+
+
 def test_no_file_of_a_survivor_is_written(tmp_path):
     """So its volume may be read-only."""
     directory = Path(write(tmp_path / "n1", random_database(Random(4))))

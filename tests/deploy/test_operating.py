@@ -58,7 +58,7 @@ ELSEWHERE = (
     r"audit-log: ",  # tests/server/audit/test_manual.py
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
     r"(kubernetes|helm-chart): (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart
-    r"recovery: (mv|recover cluster/|backup restore --newest$)",  # tests/advice/procedures.toml
+    r"recovery: (old=|mv|recover \$old |backup restore --newest$)",  # tests/advice/procedures.toml
     r"members: (init --add-member|member|node drain)|membership: move-leader",  # tests/advice/procedures.toml
     r"recovery: recover default.ostraka ",  # tests/backup/test_salvage.py
     r"cluster: curl",  # test_cluster_guide.py

@@ -10,6 +10,8 @@ Writes that only absent members had leave no trace, nor do those after a directo
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -68,7 +70,9 @@ from ostraka.node.basics.state_location import (
     stored_since,
 )
 from ostraka.storage.birth_record import Birth
+from ostraka.storage.identity import FILE as IDENTITY_FILE
 from ostraka.storage.identity import Identity
+from ostraka.storage.log.hard_state import FILE as HARD_STATE_FILE
 from ostraka.storage.log.hard_state import read_hard_states
 from ostraka.storage.log.log_directory import log_directory
 from ostraka.storage.log.log_end import noted_sequence
@@ -220,6 +224,7 @@ def read_survivor(path: Path) -> Survivor:
     identity = find_identity(files)
     if identity is None:
         raise ConfigurationError(f"{path} is not a data directory of Ostraka: give the --data-dir of a member")
+    _refuse_nested(path)
     records, damage = read_undamaged_records(files, identity)
     birth, birth_damage = find_birth(files, identity.member, path.stem, records)
     own_log = SurvivingLog(records, bool(damage), birth.index)
@@ -276,6 +281,17 @@ def _open_store(survivor: Survivor) -> None:
         except StorageError as error:
             require_no_fault_of_the_process(error)
             survivor.store_damage = str(error)
+
+
+def _refuse_nested(path: Path) -> None:
+    """`mv data old` puts the data into `old` if an earlier recovery has left that. Raises ConfigurationError."""
+    for inner in sorted(path.iterdir()):
+        has_data = any(os.path.exists(inner / name) for name in (IDENTITY_FILE, HARD_STATE_FILE))
+        if has_data and not re.fullmatch(r"process-\d+", inner.name):  # Those of `--processes` belong there.
+            raise ConfigurationError(
+                f"the data directory {path} contains another one, {inner}, as after a second `mv` to the same name: "
+                "give the latter if it has the newer data, or else take it out of the former; nothing was changed"
+            )
 
 
 def _use_store(survivor: Survivor, store: ReadOnlyStore) -> None:

@@ -6,7 +6,7 @@ from ostraka.simulation.faults.faults import Crashes, Duplicates, Losses, Partit
 from ostraka.simulation.plugin import MakeWorld
 from sequencer import ENGINE
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 def test_the_sequencer_loses_nothing(ostraka_world: MakeWorld) -> None:

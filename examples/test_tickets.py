@@ -6,7 +6,7 @@ from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.plugin import MakeWorld
 from tickets import Tickets
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 def test_no_seat_is_sold_twice(ostraka_world: MakeWorld) -> None:

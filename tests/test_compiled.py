@@ -91,7 +91,7 @@ def test_no_module_that_is_compiled_searches_a_tuple_or_list_with_unpacked_items
                     assert not any(isinstance(item, ast.Starred) for item in items), f"{name}, line {node.lineno}"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_again(syntax) -> None:
     """There, `raise` alone raises the last error that was handled anywhere since. `raise error` works."""
     for name, nodes in syntax.items():

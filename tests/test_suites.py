@@ -25,6 +25,7 @@ def test_the_lock_file_has_an_allowed_version_of_each_dependency():
         assert found and all(wanted.specifier.contains(each, prereleases=True) for each in found), "run `make lock`"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ci", "summary"), [("", "3 skipped"), ("true", "1 failed, 1 skipped, 1 error")])
 def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, summary):
     (tmp_path / "test_skips.py").write_text(
@@ -110,6 +111,7 @@ async def test_unmarked_process(): __import__("subprocess").run("true")
 """
 
 
+@pytest.mark.slow
 def test_a_test_is_virtual_unless_it_says_why_not(tmp_path):
     (tmp_path / "test_times.py").write_text(TIMES)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-o", "markers=real", "--timeout=100"]

@@ -180,6 +180,7 @@ async def test_the_data_of_the_last_pbft_member_moves_to_raft(tmp_path):
         assert await new.has() and await new.has("later")
 
 
+@pytest.mark.slow
 async def test_the_smaller_side_of_a_fork_is_saved_before_it_is_replaced(tmp_path, caplog):
     async with Machines(tmp_path) as machines:
         alone, *older = members = await machines.found(3)

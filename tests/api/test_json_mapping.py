@@ -52,7 +52,7 @@ def test_json_is_the_same_as_protobufs_and_converts_back(message):
     assert json_mapping.read(type(message), json_mapping.parse(text.encode())) == message
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @given(MESSAGES)
 def test_plain_text_converts_back_to_the_same_bytes(message):
     text = json_mapping.write(message, plain=True)

@@ -188,7 +188,7 @@ def test_a_queue_is_named_wherever_its_item_is(key):
 ENABLE = "user add root:secret", "user grant-role root root", "auth enable"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_database_with_damaged_users_stays_locked_until_root_opens_it(old, capsys, caplog, monkeypatch):
     with ostraka.connect(old) as client:
         for number in range(10):  # These keys put the users into another block than `a`.
@@ -268,7 +268,7 @@ def test_a_gap_in_the_log_may_have_enabled_users(old, has_users, tmp_path, capsy
         run(old.with_name("new"), "get later")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("trace", ["auth enable", "login"])
 def test_any_trace_of_users_after_a_gap_keeps_the_database_locked(old, trace, tmp_path, capsys):
     table = shutil.copytree(old / "table", tmp_path / "table")
@@ -286,7 +286,7 @@ def test_any_trace_of_users_after_a_gap_keeps_the_database_locked(old, trace, tm
     assert_locked(old.with_name("new"))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_without_the_rows_of_users_a_denied_call_changes_only_keys_in_doubt(old, tmp_path, capsys):
     """The replay can't check permissions. But a member refuses a denied change of users before it reaches the log."""
     with ostraka.connect(old) as client:

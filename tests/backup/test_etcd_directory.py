@@ -33,6 +33,7 @@ def adopt(directory: Path, *flags: str) -> int:
     return read_identity(DirectoryFiles(directory)).cluster
 
 
+@pytest.mark.slow
 @restores
 @pytest.mark.parametrize("members", [1, 3])
 def test_members_start_with_the_directories_of_etcdutl(members, backup_file, tmp_path):

@@ -68,6 +68,7 @@ def test_an_idle_cluster_starts_no_process_and_writes_nothing_but_misses_no_chan
     Catalog(cluster.place).choose().verify()
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_still_saves_now_and_then_and_always_if_it_has_a_bucket(cluster, monkeypatch):
     monkeypatch.setattr("ostraka.server.backup.schedule.IDLE_INTERVAL", 30)
     cluster.found(1, *cluster.flags, "--backup-retention=7d")
@@ -163,7 +164,7 @@ def test_no_backup_goes_for_another_programs_files(cluster):
     assert settled(cluster) == backups and "deleting old backups would not help" in member.output()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_an_emptied_location_is_a_finding_although_another_member_takes_over(cluster):
     members = cluster.found(3, *cluster.flags, "--backup-retention=7d")
     [first] = {each.name[:2] for each in settled(cluster)}

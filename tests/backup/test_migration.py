@@ -197,6 +197,7 @@ def test_a_second_restore_of_a_file_continues_above_the_first(tmp_path, backup_f
                     client.save_backup(backup_file)
 
 
+@pytest.mark.slow
 @restores
 def test_a_member_of_an_earlier_restore_stops_no_member_of_a_later_one(tmp_path, backup_file):
     """Both clusters have the same id, and each has registered other disks."""
@@ -282,6 +283,7 @@ def test_two_clients_save_to_one_file_at_the_same_time(tmp_path):
     assert list(file.parent.iterdir()) == [file]
 
 
+@pytest.mark.slow
 def test_a_member_saves_backups_by_request_and_regularly(tmp_path, capsys):
     scheduled = tmp_path / "scheduled"
     with cluster(tmp_path / "ours", flags=("--backup-dir", str(scheduled), "--backup-interval", "1s")) as ours:

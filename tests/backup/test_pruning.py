@@ -72,6 +72,7 @@ def test_a_warning_of_doctor_deletes_nothing(cluster):
     assert "nearly full" in cluster.run("doctor", code=None)
 
 
+@pytest.mark.slow
 def test_a_shortage_that_threatens_no_put_deletes_backups_only_if_it_persists(cluster):
     """For example, `undo --backup` has temporary files on the disk."""
     [member] = with_backups(cluster, 1)
@@ -88,6 +89,7 @@ def test_a_shortage_that_threatens_no_put_deletes_backups_only_if_it_persists(cl
     assert before - manifests(cluster)
 
 
+@pytest.mark.slow
 def test_temporary_files_delete_no_backup_for_a_history_that_would_stay(cluster, monkeypatch):
     """They leave less room than the data has grown. That starts an early compaction, which finds nothing to drop."""
     monkeypatch.setattr("ostraka.server.tasks.disk_space.MIN_CHECK_INTERVAL", SECOND)
@@ -135,6 +137,7 @@ def with_history(cluster, monkeypatch, size, left):
     return volume, revisions[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "left"), [(1, 1.3), (3, 2.2)], ids=["for_headroom", "for_a_snapshot"])
 def test_temporary_files_cost_neither_a_backup_nor_history_unless_they_stay(cluster, monkeypatch, size, left):
     """They are as large as the data, like those of `undo --backup` or `backup verify`. Clients keep writing."""
@@ -149,6 +152,7 @@ def test_temporary_files_cost_neither_a_backup_nor_history_unless_they_stay(clus
     until(lambda: before - manifests(cluster), GRACE_PERIOD)
 
 
+@pytest.mark.slow
 def test_a_runaway_beside_temporary_files_does_not_wait_for_them(cluster, monkeypatch):
     volume, _ = with_history(cluster, monkeypatch, 1, 1.3)
     client, before = cluster.client(), manifests(cluster)
@@ -159,6 +163,7 @@ def test_a_runaway_beside_temporary_files_does_not_wait_for_them(cluster, monkey
     assert before - manifests(cluster)
 
 
+@pytest.mark.slow
 def test_an_earlier_shortage_does_not_count_for_temporary_files(cluster, monkeypatch):
     """Backups leave less space than the member waits for, since they count obsolete rows as free."""
     monkeypatch.setattr("ostraka.server.rpc.space.Space.live_size", lambda space: int(0.92 * space.state_size()))
@@ -170,6 +175,7 @@ def test_an_earlier_shortage_does_not_count_for_temporary_files(cluster, monkeyp
     until(lambda: before - manifests(cluster), GRACE_PERIOD)
 
 
+@pytest.mark.slow
 def test_obsolete_rows_go_before_any_backup(cluster, monkeypatch):
     monkeypatch.setattr("ostraka.server.tasks.disk_space.RESERVE_BYTES", 1)  # With less room, it rewrites anyway.
     [member] = with_backups(cluster, 1)
@@ -187,6 +193,7 @@ def test_obsolete_rows_go_before_any_backup(cluster, monkeypatch):
     assert bytes_in(member.data / "table") < 0.8 * size
 
 
+@pytest.mark.slow
 def test_doctor_reports_a_thinning_by_a_member_that_has_never_saved(cluster):
     members = with_backups(cluster, 3)
     before = manifests(cluster)

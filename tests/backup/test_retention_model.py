@@ -88,7 +88,7 @@ def test_incomplete_backups_make_room_before_whole_ones():
     assert eviction_order(points, Rule(24)) == [*points[3:], *points[:3]]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("hours", [6, 24, 30, 48, 7 * 24])
 def test_no_backup_needs_a_file_that_is_twice_as_old_as_the_period(saver, hours):
     saver.period = hours * HOUR

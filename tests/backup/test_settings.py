@@ -89,6 +89,7 @@ def test_a_restore_and_a_mirror_have_all_settings(source, target):
     assert target.settings_of("mirrored") == (REPLICAS, EXAMPLES)
 
 
+@pytest.mark.slow
 def test_a_standby_follows_each_change_and_keeps_its_own_settings(target, tmp_path, monkeypatch):
     monkeypatch.setattr("ostraka.mirror.copier.POLL_INTERVAL", 0.2)
 

@@ -407,6 +407,7 @@ class Cluster:
 
 # In seed 163, the oldest daily backups are from before an import, and too small to make space. In seed 257, the
 # only chain that is large enough has the backups of two days.
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(300) if IS_SOAK else [*range(len(HISTORIES)), 163, 257])
 def test_the_promises_hold_wherever_the_volume_has_the_space(tmp_path, monkeypatch, seed):
     print(case := drawn(seed))

@@ -79,7 +79,7 @@ def test_survivors_that_can_elect_a_leader_have_all_commits(protocol, members, s
     assert have_all_commits(protocol, [members], survivors) is expected
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("engine", CONTINUE)
 def test_survivors_keep_all_commits_that_one_of_them_has(engine, seed):

@@ -386,6 +386,7 @@ def test_a_smaller_cluster_gets_fewer_groups(nodes, expected):
     assert [min(restoring.group_capacity(part, parts, nodes), part.groups) for part in parts] == expected
 
 
+@pytest.mark.slow
 def test_files_are_read_without_keeping_their_keys(tmp_path):
     keys = [b"%010000d" % number for number in range(1000)]
     rows = [change_row(encode_change_id(2, sub), KeyValue(key, 2, 2, 1, b"")) for sub, key in enumerate(keys)]

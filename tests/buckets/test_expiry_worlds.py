@@ -16,7 +16,7 @@ from ostraka.model.ids import SECOND
 from .cluster import Cluster, Faults
 from .worlds import ALL_FAULTS, World
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 25

@@ -24,7 +24,7 @@ from . import specification
 from .operations import ACTORS, operation
 from .specification import Event
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 @dataclass

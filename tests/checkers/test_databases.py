@@ -27,7 +27,7 @@ from .databases import (
     with_shuffled_slots,
 )
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 HISTORIES = {"append": 2000 if IS_SOAK else 40, "w": 1000 if IS_SOAK else 15}

@@ -84,7 +84,7 @@ forms = st.recursive(
 )
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @given(forms)
 def test_a_written_form_is_read_unchanged(form: object) -> None:
     assert read_all(write(form)) == [form]

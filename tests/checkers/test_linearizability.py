@@ -175,6 +175,7 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     return str(request.param)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_agrees_with_exhaustive_search_on_small_random_histories(kind: str, way: str) -> None:
     model, draw = KINDS[kind]
@@ -347,6 +348,7 @@ def nearly_right(rng: random.Random, act: Act) -> list[Operation]:
     return history
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ACTS)
 def test_agrees_with_exhaustive_search_on_nearly_right_histories(kind: str, way: str) -> None:
     model, act = ACTS[kind]

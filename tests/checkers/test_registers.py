@@ -176,7 +176,7 @@ def random_history(rng: random.Random) -> list[Operation]:
     return sorted(history, key=lambda each: each.called)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_random_histories_are_judged_as_by_the_definitions() -> None:
     rng = random.Random("registers")
     held: Counter[tuple[Level, bool]] = Counter()

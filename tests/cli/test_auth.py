@@ -85,6 +85,7 @@ user delete root
 """
 
 
+@pytest.mark.slow
 def test_the_output_is_that_of_etcdctl(secured: list[str], ours: Command) -> None:
     """The commands delete everything that they create, so they can run twice."""
     commands = COMMANDS.strip().splitlines()

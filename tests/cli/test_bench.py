@@ -9,7 +9,7 @@ from tests.conftest import CONSENSUS
 from .conftest import Run
 
 pytestmark = [
-    pytest.mark.medium,
+    pytest.mark.slow,
     pytest.mark.real("the load lasts for seconds, which would take much CPU time in virtual time"),
     pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces"),
 ]

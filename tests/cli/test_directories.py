@@ -74,6 +74,7 @@ def table_bytes():
     return sum(path.stat().st_size for path in Path("db").glob("table*/**/*") if path.is_file())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keyspace", "is_sqlite", "by_program"), [("", False, False), ("", True, True), ("orders", False, False)]
 )

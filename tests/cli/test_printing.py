@@ -79,6 +79,7 @@ def test_plain_output_has_the_exact_bytes_of_keys_and_values(node: str, binary: 
     assert run(node, "del", "--prev-kv", KEY, variables=variables) == b"1\n" + pair
 
 
+@pytest.mark.slow
 @needs_server
 def test_hex_prints_keys_and_values_as_hexadecimal_digits(node: str, binary: int) -> None:
     hex_value = "".join(f"\\x{byte:02x}" for byte in VALUE).encode()

@@ -78,6 +78,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield cluster.nodes[0].endpoint
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the examples show the default engine")
 @pytest.mark.parametrize(
     ("page", "lines"), list(commands_to_run()), ids=lambda each: each if isinstance(each, str) else ""

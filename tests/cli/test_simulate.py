@@ -37,6 +37,7 @@ def test_the_standard_output_depends_only_on_the_seed(capsys: pytest.CaptureFixt
     assert capsys.readouterr().out == first.out
 
 
+@pytest.mark.slow
 def test_a_failed_run_prints_the_command_that_repeats_it(capsys: pytest.CaptureFixture[str]) -> None:
     failing = ("--workload", f"{__name__}:FailsForOddSeeds", "--faults", "crashes:1,torn-writes")
     assert main(["simulate", "--seed", "3", *SHORT_RUN, *failing]) == 1

@@ -234,6 +234,7 @@ def test_the_newest_backup_is_not_taken_after_a_larger_loss(client, ostraka, nod
     assert state(client) == saved | {"deleted/4": "latest", "wrong/4": "latest"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["nothing", "users/@row/", "users/@index/mail"])
 def test_indexes_are_right_after_exchanged_values_a_new_index_and_plain_deletions(client, ostraka, damaged):
     rng, users = Random(damaged), users_of(client)

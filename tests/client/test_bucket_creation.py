@@ -116,7 +116,7 @@ def test_each_test_begins_with_empty_buckets(ostraka_database, item):
 """
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("it runs pytest")
 def test_a_program_with_buckets_runs_under_the_fixtures(tmp_path):
     (tmp_path / "test_shop.py").write_text(PROGRAM_WITH_TESTS)

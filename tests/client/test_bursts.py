@@ -79,6 +79,7 @@ def test_a_burst_at_a_suspended_member_ends_after_one_timeout(tmp_path, kind):
         assert set(versions(cluster, kind)) <= unknown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["insert", "commit", "session"])
 def test_a_burst_on_a_slow_link_takes_many_timeouts_and_succeeds(tmp_path, kind):
     async def run():

@@ -48,7 +48,7 @@ async def count_up(session: Any, key: str, times: int, first: int = 0) -> int:
     return refused
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -> None:
     rng = Random(1)
     async with AsyncExitStack() as stack:

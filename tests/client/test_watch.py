@@ -141,7 +141,7 @@ def watch_put(number: int) -> Any:
     return Put(f"w/{number}")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint: str) -> None:
     async with AsyncClient([endpoint], timeout=FOR_BULK_WORK) as client:
         async with client.watch(prefix="w/") as slow, client.watch(prefix="w/") as quick:
@@ -161,7 +161,7 @@ async def test_a_slow_reader_misses_no_event_and_delays_no_other_watch(endpoint:
         await client.delete(prefix="w/")
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 async def test_lost_connections_cause_no_lost_or_doubled_event(endpoint: str) -> None:
     async with AsyncExitStack() as stack:
         proxies = [await stack.enter_async_context(Proxy(endpoint, Random(number), 15)) for number in (1, 2)]

@@ -21,6 +21,7 @@ def cluster(tmp_path):
         yield made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["default", "sharded"])
 def test_a_put_that_has_timed_out_at_a_cut_off_member_does_not_replace_the_next_one(cluster, keyspace):
     if keyspace == "sharded":
@@ -42,6 +43,7 @@ async def add_endpoints(client, endpoints):
     client._wrapped._calls.endpoints.replace([*map(parse_endpoint, endpoints)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "pause", "isolate"])
 def test_a_failover_costs_no_unknown_outcome(cluster, fault):
     clients, leader = [cluster.client() for _ in cluster.nodes], cluster.leader()

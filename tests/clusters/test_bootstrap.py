@@ -74,6 +74,7 @@ def view_at(node):
     return membership_view(node.host, node.default)
 
 
+@pytest.mark.slow
 @ENGINES
 @pytest.mark.parametrize(("running", "delay"), [((1, 2, 3), 0), ((2, 3), START_GRACE_PERIOD)])
 def test_a_majority_is_ready_with_the_newest_version(engine, running, delay):
@@ -92,6 +93,7 @@ def test_a_member_reports_that_it_waits_for_an_absent_one():
     assert "for all others to start" in leader.server.member.unready
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "size"), [("raft", 3), ("pbft", 4)])
 def test_doctor_reports_an_absent_initial_member(engine, size, tmp_path):
     with virtual_cluster(tmp_path, seed=1) as cluster:
@@ -109,6 +111,7 @@ def test_doctor_reports_an_absent_initial_member(engine, size, tmp_path):
         assert "has not started yet" in cluster.run("doctor", f"--endpoints={members[1].endpoint}", code=1)
 
 
+@pytest.mark.slow
 def test_doctor_names_a_bucket_whose_keys_need_absent_initial_members(tmp_path):
     with virtual_cluster(tmp_path, seed=1) as cluster:
         members = [cluster.add() for _ in range(5)]
@@ -155,6 +158,7 @@ def test_a_member_that_fails_right_after_its_registration_does_not_hold_the_vers
     assert versions == {1: c.COMMAND_VERSION, 2: c.COMMAND_VERSION}
 
 
+@pytest.mark.slow
 def test_a_member_that_falls_silent_before_its_registration_does_not_hold_the_version():
     cluster = NewCluster()
     versions = cluster.versions_at_readiness(1, 2)
@@ -180,6 +184,7 @@ def test_an_older_member_joins_if_it_connects_within_the_grace_period():
     assert versions == {1: c.VERSION_15, 2: c.VERSION_15}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tail", [None, 1], ids=["log", "snapshot"])
 def test_an_older_member_that_starts_much_later_stops_and_joins_after_its_upgrade(tail):
     cluster = NewCluster(tail=tail, segment_size=500, flush_interval=SECOND)
@@ -219,6 +224,7 @@ def add_member_that_fails(cluster, number):
     return leader
 
 
+@pytest.mark.slow
 @ENGINES
 def test_a_failed_learner_does_not_block_the_next_one(engine):
     cluster = InspectedCluster(engine)
@@ -229,6 +235,7 @@ def test_a_failed_learner_does_not_block_the_next_one(engine):
     assert leader.default.meta.members.learners == (4,)
 
 
+@pytest.mark.slow
 @ENGINES
 def test_a_failed_learner_is_removed_while_its_promotion_waits(engine):
     cluster = InspectedCluster(engine, *SLOW_ELECTIONS)
@@ -241,6 +248,7 @@ def test_a_failed_learner_is_removed_while_its_promotion_waits(engine):
     assert 4 not in leader.default.meta.members.everyone()
 
 
+@pytest.mark.slow
 @ENGINES
 def test_a_promotion_ends_when_its_learner_is_silent_for_an_election_timeout(engine):
     cluster = InspectedCluster(engine)
@@ -249,6 +257,7 @@ def test_a_promotion_ends_when_its_learner_is_silent_for_an_election_timeout(eng
     cluster.until(lambda: role.change is None, seconds=1.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_learner", [True, False], ids=["permanent learner", "voter"])
 def test_a_member_that_has_just_fallen_silent_is_removed_within_the_default_timeout(is_learner):
     """Its connections are still open, so the removal first waits for it to finish its calls."""

@@ -25,6 +25,7 @@ def is_written(client):
         return client.put("key", VALUE) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["", "orders"])
 def test_overwrites_go_on_beyond_the_quota(tmp_path, keyspace):
     with Cluster(tmp_path, 1, flags=QUOTA) as cluster:

@@ -7,7 +7,7 @@ from ostraka.harness.proxies import Proxied
 from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 def test_a_partition_is_named_and_its_events_arrive_after_it(tmp_path, capsys):

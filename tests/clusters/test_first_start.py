@@ -48,6 +48,7 @@ def assert_closed(cluster):
         cluster.client().put("key", "too early")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_members_that_have_lost_their_data_wait_for_a_restore(cluster, tmp_path, size):
     members = cluster.found(size, f"--backup-dir={tmp_path / 'saved'}", "--backup-interval=10s")
@@ -75,6 +76,7 @@ def test_a_member_waits_for_a_volume_that_is_mounted_late(cluster, tmp_path):
     assert value(cluster) == b"newer"
 
 
+@pytest.mark.slow
 def test_members_without_backups_wait_with_the_one_that_has_them(cluster, tmp_path):
     members = [cluster.add(f"--backup-dir={tmp_path}/saved{number}", "--backup-interval=10s") for number in range(3)]
     list_all(cluster, *members)
@@ -133,6 +135,7 @@ def test_empty_members_form_no_cluster_beside_a_listed_server_with_data(cluster)
     assert value(cluster, second) == b"saved"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--auto-join",)], ids=["plain", "compose"])
 def test_two_members_without_their_volumes_form_no_cluster_beside_the_third(cluster, tmp_path, flags):
     first, *others = cluster.found(3, *flags)

@@ -15,7 +15,7 @@ from tests.process.stored.make_cluster import ZONES, MovableCluster
 from tests.stores import needs_rocksdb
 from tests.timeouts import WHILE_STARTING
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 RELEASE = "8b6a9973"  # Its command version must be older than the present one.

@@ -110,6 +110,7 @@ def attempts():
     pytest.fail("it has not happened in time")
 
 
+@pytest.mark.slow
 def test_a_full_quota_names_the_prefixes_of_a_sharded_keyspace(tmp_path, capsys):
     with member(tmp_path, 4 << 20) as cluster:
         cluster.start()

@@ -141,6 +141,7 @@ def test_each_member_gets_the_data_that_the_founder_has_loaded(members):
     assert [len(members.items(number)) for number in (1, 2, 3)] == [1001] * 3
 
 
+@pytest.mark.slow
 def test_a_member_catches_up_after_the_snapshot_for_an_earlier_one_was_deleted(members):
     members.found()
     time.sleep(60)

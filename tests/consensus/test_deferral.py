@@ -18,7 +18,7 @@ from ostraka.model.events import Event, Receive, Saved
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.seeds import IS_SOAK
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 class Watched:

@@ -84,6 +84,7 @@ def test_a_quorum_that_does_not_meet_the_others_chooses_two() -> None:
     assert len(violation.trace) == 8, "the shortest run: two prepares, promises, proposals and acceptances"
 
 
+@pytest.mark.slow
 def test_an_acceptor_that_forgets_lets_two_be_chosen() -> None:
     violation = run(Synod(3, 2, of_size(2), forgetful=True)).violation
     assert violation is not None

@@ -4,7 +4,7 @@ import pytest
 
 from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 def bytes_of_catching_up(engine, stored):

@@ -15,6 +15,7 @@ from tests.process.security.secured import ADMIN, Nodes, address, init, run
 pytestmark = [pytest.mark.medium, pytest.mark.real("the dashboard's process")]
 
 
+@pytest.mark.slow
 def test_it_starts_without_a_majority_and_logs_in_afterwards(browser, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(f"{address()} {address()}")

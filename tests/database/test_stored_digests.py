@@ -54,6 +54,7 @@ def hashes_of(release):
     return tuple(sha256(msgspec.msgpack.encode(part)).hexdigest()[:16] for part in (digests, catalogs, compared))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ARCHIVES)
 def test_the_stored_data_of_a_release_keeps_its_hashes(release):
     hashes = hashes_of(release)

@@ -380,6 +380,7 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
     assert "other values of `ostraka init`" in upgrade("init.secret=files", "replicaCount=3")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [

@@ -159,7 +159,7 @@ def test_alarms_are_cleared_and_nodes_defragmented_without_etcdctl(tmp_path: Pat
         assert capsys.readouterr().out == 2 * "member a: CORRUPT\n" + f"{cluster.endpoints[0]} is defragmented\n"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path) -> None:
     """`make test-wheels` tests the installation of the package."""
     install, copy, enable, *_ = documented_commands("ostraka.service")

@@ -73,6 +73,7 @@ with Node(shared=True, timeout=60) as node:
 """
 
 
+@pytest.mark.slow
 def test_a_fork_does_not_lead_and_ends_with_its_own_exit_code(tmp_path):
     """As the workers of `gunicorn --preload` do."""
     assert subprocess.check_output([sys.executable, "-c", FORKING], cwd=tmp_path, text=True) == "fork False\n3 True\n"

@@ -29,6 +29,7 @@ def limited(use="min(amount, LIMIT)", definition=""):
     return f"{HEAD}{definition}{source()}".replace("credit = net(amount)", f"NAME.upper(); credit = {use}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("definition", "use"),
     [
@@ -108,6 +109,7 @@ def test_after_a_crash_only_a_setting_in_reach_prevents_the_start(started, progr
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "result", "has_checksums", "expected"),
     [

@@ -174,6 +174,7 @@ def served(directory):
             server.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.real("programs in their own processes")
 def test_the_member_moves_between_a_server_and_a_running_program(tmp_path):
     directory = tmp_path / ("too long for a socket" * 6)

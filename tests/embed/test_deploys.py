@@ -141,6 +141,7 @@ def test_an_upgrade_under_load_records_the_code():
     service.compare_rows()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [VERSION_14, VERSION_15])
 @pytest.mark.parametrize("edits", [HOSTS, ("host 1", "host 2", "host 2")])
 def test_members_with_different_fingerprints_survive_the_death_of_each(version, edits):
@@ -154,6 +155,7 @@ def test_members_with_different_fingerprints_survive_the_death_of_each(version, 
     service.check_without_each_member()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
 def test_a_cluster_loses_its_common_code_and_gets_one_again(seed):
     service = Service(seed)
@@ -203,6 +205,7 @@ def test_a_new_method_waits_for_all_members_and_can_be_rolled_back(case, monkeyp
     assert all(each.application.journal.depends_on_stop == (case == "held pbft") for each in service.queues.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WITHOUT_ACTIVE_CODE)
 def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
@@ -239,6 +242,7 @@ def test_members_that_start_together_can_call_a_new_method_at_once():
     assert service.run_until(reply.done, 9 * SECOND) and reply.result() == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
 @pytest.mark.parametrize("edit", ["new method", "constant", "removed method", "parameter"])
 def test_members_with_their_own_settings_deploy_an_edit_under_load(edit, seed):
@@ -321,6 +325,7 @@ def test_three_different_fees_are_not_taken_for_a_setting():
     service.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20) if IS_SOAK else [4])
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, nodes, seed, monkeypatch):

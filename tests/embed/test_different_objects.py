@@ -96,6 +96,7 @@ def check_keys(service):
     assert verdicts(service) == [Verdict.RIGHT, Verdict.RIGHT, Verdict.WRONG]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cls", "engine"), [*[(Lottery, each) for each in ENGINES], (Unstorable, "raft")])
 def test_a_difference_long_after_the_start_is_reported_and_is_no_corruption(start, cls, engine):
     service = start(cls, engine)
@@ -129,6 +130,7 @@ def test_until_an_upgrade_ends_members_hash_the_same_rows_as_earlier_ones(start)
     assert verdicts(service) == 3 * [Verdict.NO_MAJORITY]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "pbft"])
 @pytest.mark.parametrize("cls", [Lottery, Unrestorable])
 def test_a_rollback_that_can_not_repeat_the_past_stops_no_member(start, cls, engine):

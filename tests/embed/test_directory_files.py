@@ -103,7 +103,7 @@ def sockets():
     return sum(each.is_socket() for each in Path("/dev/fd").iterdir())
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("it counts the sockets of a process")
 @in_own_process
 def test_dropped_clients_keep_no_connections(tmp_path):

@@ -142,6 +142,7 @@ def test_the_time_without_power_counts(world, program):
         assert run.keys() == ["long"] and run.seconds_left("long") == DAY - 1
 
 
+@pytest.mark.slow
 @in_both_kinds
 @pytest.mark.parametrize(
     ("boots_at", "reboots_again"), [("1970", False), ("its shutdown", False), ("1970", True)], ids=str
@@ -275,6 +276,7 @@ def test_a_copy_counts_from_the_last_use_and_a_restore_gives_whole_ttls(world, p
             assert run.seconds_left("key") >= 95
 
 
+@pytest.mark.slow
 @in_both_kinds
 @pytest.mark.parametrize("count", with_long_searches([600, 100_000], 100_000))
 def test_no_program_sees_one_of_many_expired_keys_however_long_their_deletion_takes(

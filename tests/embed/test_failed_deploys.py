@@ -60,6 +60,7 @@ def test_the_first_member_finds_a_renamed_attribute_under_load(engine, nodes, cr
     service.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True])
 def test_wait_until_ready_raises_for_new_code_but_not_for_a_member_whose_turn_has_not_come(shared, tmp_path):
     peers = [f"{name}={address}" for name, address in zip("abc", free_addresses(3), strict=True)]

@@ -92,6 +92,7 @@ def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
     assert service.active(1).code == code
 
 
+@pytest.mark.slow
 @seeds
 def test_a_deploy_ends_beside_false_offers(seed):
     service = with_liar(seed)
@@ -140,6 +141,7 @@ def test_a_member_with_other_code_believes_no_false_answer(seed, monkeypatch):
     service.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"calls": encode([])}, {"parameters": {}}], ids=["calls", "parameters"])
 def test_a_caller_does_not_get_the_result_of_another_envelope_with_its_number(change, monkeypatch):
     service, fetch = with_liar(), Relay.results
@@ -170,6 +172,7 @@ FALSE_CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", FALSE_CALLS)
 def test_false_calls_and_questions_stop_neither_a_member_nor_its_checkpoints(case, monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)

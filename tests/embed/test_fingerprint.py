@@ -116,7 +116,7 @@ def test_running_the_code_does_not_change_it():
     assert loaded_parts(cls) == before
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_it_is_the_same_in_another_process(tmp_path):
     command = [sys.executable, "-c", f"from {__name__} import fingerprints; print(*fingerprints('{tmp_path}/a.py'))"]
     other = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "7"}, text=True)
@@ -144,7 +144,7 @@ def differing(one, other):
     return {name for name, _ in one.items() ^ other.items()}
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tail", "use", "names"),  # OWN is another number on each member.
     [

@@ -10,7 +10,7 @@ import pytest
 import ostraka
 from tests.embed.addresses import free_addresses
 
-pytestmark = [pytest.mark.medium, pytest.mark.real("forks")]
+pytestmark = [pytest.mark.slow, pytest.mark.real("forks")]
 
 
 PROGRAM = """

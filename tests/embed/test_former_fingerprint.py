@@ -70,7 +70,7 @@ def test_announcements_and_a_crash_of_the_release_are_recognized(started, tmp_pa
     asyncio.run(run())
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"edits": HOSTS}, {"edits": 3 * ["unstorable"]}, {"engine": "pbft", "nodes": 4}])
 def test_the_end_of_the_upgrade_changes_to_the_present_fingerprint(options, quick_deploys):
     service = Service(version=VERSION_15, **options)

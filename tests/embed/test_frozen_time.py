@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.medium, pytest.mark.real("programs that replace the clock")]
+pytestmark = [pytest.mark.slow, pytest.mark.real("programs that replace the clock")]
 
 
 PROGRAM = """
@@ -86,7 +86,6 @@ sleep.assert_not_called()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [WITHOUT_LINUX, WITHOUT_SLEEP], ids=["frozen on macOS", "mocked sleep"])
 def test_calls_end_if_the_first_connection_is_made_under_a_mock(program, tmp_path):
     pytest.importorskip("freezegun")

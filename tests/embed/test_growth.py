@@ -47,6 +47,7 @@ def test_new_peers_get_a_warning(caplog):
     assert "has never had the members b, c" in caplog.text and STEPS in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [("default", "b", "c"), ("c", "b", "default")])
 def test_the_steps_of_the_warnings_keep_the_data(order, caplog):
     async def grow():
@@ -108,6 +109,7 @@ def test_auto_restore_finds_only_the_backups_of_its_own_directory(tmp_path):
     assert asyncio.run(keys()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [[], PEERS], ids=["alone", "three"])
 def test_nodes_with_backups_wait_for_a_restore_after_the_loss_of_their_directories(tmp_path, peers):
     names = [peer.partition("=")[0] for peer in peers] or ["default"]

@@ -9,6 +9,7 @@ from tests.embed.simulated_service import SOURCES, Service, source
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_deploys")
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_rare_calls_do_not_each_save_a_large_object(engine, nodes, monkeypatch):

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.medium
 SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensus", "ostraka.embed", "rocksdict")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "unwanted"),
     [

@@ -34,6 +34,7 @@ def options(case, tmp_path_factory, monkeypatch):
     return {"name": "a", "consensus": "pbft", "node_key": folder / "a.key", "cluster_keys": folder / CLUSTER_KEYS_FILE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["raft", "held", "pbft"])
 def test_calls_keep_their_effect_through_each_edit_and_its_rollback(started, options):
     async def run():
@@ -190,6 +191,7 @@ def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(starte
     assert ("another outcome" in caplog.text) == (result != "credit")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize("case", ["pbft", "held", "setting"])
 def test_a_start_never_gives_repeated_calls_another_outcome(
@@ -301,6 +303,7 @@ def test_an_attribute_that_no_call_has_changed_can_be_replaced(started):
     asyncio.run(run())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["held", "held pbft", "pbft"])
 @pytest.mark.parametrize("padding", [0, objects.CHECKPOINT_BYTES])
 def test_a_field_is_never_lost_silently(started, case, options, padding):

@@ -177,6 +177,7 @@ async def start_members(stack, directory, objects, **options):
     return nodes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ENGINES)
 def test_all_members_of_a_cluster_run_in_one_process(tmp_path, consensus):
     async def run():

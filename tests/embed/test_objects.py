@@ -32,7 +32,7 @@ def call(objects, name, method, *arguments, version=COMMAND_VERSION):
 call.index = 0
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_restart_at_any_time_gives_the_same_state():
     version = 11
     table = DictTable()
@@ -50,7 +50,7 @@ def test_a_restart_at_any_time_gives_the_same_state():
     assert max(lengths) == 54, "all members must write a checkpoint after the same entry"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_smaller_checkpoint_replaces_all_rows_of_the_last_one(restarts, monkeypatch):
     monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 10)

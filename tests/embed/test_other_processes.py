@@ -152,7 +152,7 @@ def test_a_socket_that_root_has_left_is_reported_with_the_remedy(tmp_path):
     assert "client.sock" in ran.stderr and f"chown -R {OWNER[0]}" in ran.stderr
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the state of a process is in /proc")
 def test_errors_name_a_suspended_process_that_has_the_member(tmp_path):
     program = "import sys, ostraka; db = ostraka.connect(sys.argv[1]); print(flush=True); sys.stdin.read()"

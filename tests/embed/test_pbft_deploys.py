@@ -212,6 +212,7 @@ def test_a_diverged_member_takes_the_confirmed_checkpoint(seed):
     service.check()
 
 
+@pytest.mark.slow
 @seeds
 def test_members_report_it_while_no_two_agree_on_a_checkpoint(seed):
     service = pbft(seed)
@@ -267,6 +268,7 @@ def test_an_upgrade_under_load_records_the_code(seed):
     service.compare_rows()
 
 
+@pytest.mark.slow
 def test_a_faulty_member_can_not_make_the_others_report_a_difference(monkeypatch):
     monkeypatch.setattr(comparison, "INTERVAL", SECOND)
     service = pbft()
@@ -330,6 +332,7 @@ def test_a_removed_method_stops_no_member_that_needs_a_snapshot(checkpoint_bytes
     service.compare_rows()
 
 
+@pytest.mark.slow
 def test_in_a_held_upgrade_of_pbft_a_snapshot_does_not_permit_a_new_method():
     service = pbft(version=VERSION_14)
     deploy_with_a_snapshot(service, "new method", 4)
@@ -353,6 +356,7 @@ def test_a_class_that_could_not_be_stored_permits_no_replay_after_its_correction
     assert "only the earlier code" in refusal(service, 1)
 
 
+@pytest.mark.slow
 def test_new_code_does_not_replay_before_each_running_witness_has_spoken(long_journal, monkeypatch):
     service, saved_state = pbft(4), code_change.CodeChange._saved_state
     service.roll("hidden fee", 1, crashes=True)
@@ -385,6 +389,7 @@ def test_the_new_code_returns_with_a_member_that_restarts_halfway():
     service.check()
 
 
+@pytest.mark.slow
 def test_callers_learn_it_if_witnesses_contradict_each_other():
     service = pbft(4)
     diverge(service, *service.nodes)

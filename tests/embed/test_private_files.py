@@ -46,6 +46,7 @@ def run(*words):
     assert main([*words, f"--timeout={WHILE_STARTING}"]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [False, True], ids=["a new directory", "the user's directory"])
 def test_a_directory_is_private_for_its_whole_life(is_shared):
     shared = {}

@@ -14,6 +14,7 @@ from tests.virtual.system.world import World
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("order", "history"),
     [("default b c", "connect serve"), ("c b default", "connect"), ("b default c", "serve connect")],

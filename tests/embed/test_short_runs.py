@@ -78,6 +78,7 @@ def test_old_segments_are_deleted(tmp_path, monkeypatch):
     assert keys(tmp_path) == {*"abcde"}
 
 
+@pytest.mark.slow
 @needs_rocksdb
 def test_small_files_are_merged(tmp_path):
     for number in range(40):

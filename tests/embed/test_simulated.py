@@ -19,6 +19,7 @@ from tests.embed.machines import Counter, Groups
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "cls"), [("raft", Groups), ("multipaxos", Counter), ("pbft", Counter)])
 def test_calls_are_executed_once(engine, cls, monkeypatch):
     """More seeds: `ostraka simulate --workload tests.embed.machines:Groups --seeds 1000`."""
@@ -99,6 +100,7 @@ class Unordered(Teams):
         return list(self.team.names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "cls"), [("raft", Teams), ("pbft", Teams), ("raft", Untyped)])
 def test_replicas_with_other_hashes_agree(engine, cls):
     World(0, consensus=ENGINES[engine], workload=cls, faults=[]).run(SECOND // 5)
@@ -123,6 +125,7 @@ class ChangingRead:
         self.reads += 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cls", "reason"),
     [

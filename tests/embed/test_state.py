@@ -135,7 +135,7 @@ class Box:
         pass
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 @pytest.mark.parametrize(("method", "attribute"), [("keep", "anything"), ("misplace", "teams")])
 def test_a_value_survives_failed_calls_restarts_and_checkpoints(name, method, attribute):

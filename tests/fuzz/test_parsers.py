@@ -30,7 +30,7 @@ def test_every_input_in_the_corpus(name: str) -> None:
         TARGETS[name](data)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_variations_of_the_corpus(name: str) -> None:
     inputs = st.sampled_from(corpus(name))

@@ -181,6 +181,7 @@ def test_a_restart_keeps_the_port_and_a_second_course_gets_another(tmp_path):
     assert any(keeps_port(tmp_path / folder / "my_raft.py") for folder in "abc")
 
 
+@pytest.mark.slow
 def test_a_tab_is_not_shown_the_grading_of_another(tmp_path):
     with serving(tmp_path / "my_raft.py") as course:
         grader = f"/{secret_of(course)}/grader"

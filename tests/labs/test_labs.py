@@ -76,7 +76,7 @@ def run_lab(name: str) -> list[Step]:
     return steps
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in LABS if name != "cap"])
 def test_a_lab_explains_events_that_happen(name: str) -> None:
     run_lab(name)
@@ -97,7 +97,7 @@ def test_cap_a_member_that_is_cut_off_refuses_the_stock_but_serves_the_cart_whic
     assert errors and all(f"`{error}`" in steps[1].explained.text for error in errors)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param(each, marks=runs_real_members) if "cap" in each else each for each in EXERCISES]
 )
@@ -165,7 +165,7 @@ def test_on_a_terminal_the_learner_guesses_first_and_then_sees_one_step_at_a_tim
     assert printed.count("Enter: next step") == 2
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_an_exercise_runs_from_the_source_if_the_build_is_compiled(monkeypatch, capfd):
     monkeypatch.setattr("ostraka.cli.commands.tools.lab.is_compiled", lambda: True)
     assert lab(["election", "--break", "two-votes"]) == 0

@@ -37,6 +37,7 @@ def server():
         thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SIMULATED)
 def test_with_all_rules_no_action_fails_a_check(name, seed=1):
     rng = Random(f"{name} {seed}")
@@ -125,6 +126,7 @@ def test_a_file_plays_without_a_server(browser, tmp_path):
     assert len(browser.evaluate(f"showRun('two-votes', 2), {LEADERS}")) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "subjects"),
     [

@@ -161,6 +161,7 @@ async def test_a_mirror_serves_no_keys_and_no_backup_until_its_load_has_ended(tm
         await site.equal(site.follow())
 
 
+@pytest.mark.slow
 async def test_a_restored_source_does_not_delete_the_newer_keys_of_its_standby(tmp_path):
     async with Site(tmp_path, SERVE) as site:
         backup = [str(tmp_path / "backup"), WAIT, "--endpoints", *site.source.endpoints]
@@ -193,6 +194,7 @@ async def never(*_):
     await asyncio.Future()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [ETCD, SERVE], ids=["etcd", "ostraka"])
 async def test_after_each_failure_of_a_switch_exactly_one_side_accepts_writes(tmp_path, command, capsys):
     async def only_the_source_writes():

@@ -74,6 +74,7 @@ async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_
         assert (await site.old.get("lock")).value == b"in use again"
 
 
+@pytest.mark.slow
 async def test_all_keyspaces_of_another_cluster_are_finished(tmp_path, capsys, monkeypatch):
     async with Site(tmp_path, SERVE) as site:
         assert await run(site.source, "keyspace create orders --sharded --groups 1") == 0

@@ -52,6 +52,7 @@ class Mirror(InspectedCluster):
             assert Port(self, 1).ask(MIRROR_STEP, copier=1, number=next(self.numbers), action=c.encode(action)).phase
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [3, 4])
 @pytest.mark.parametrize(("steps", "may_lag"), [(1, True), (1, False), (2, False)])
 def test_a_load_begins_between_the_check_of_the_phase_and_the_read(node, steps, may_lag, monkeypatch):

@@ -178,7 +178,7 @@ def test_an_incomplete_or_full_mirror_stays_closed(mirror):
     assert mirror.step(a.Switch(5)) == mirror.begin(a.FailOver(50)) == steps.INCOMPLETE
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(snapshots, "BATCH_CHANGES", 1 + seed % 3)

@@ -21,7 +21,7 @@ DAY = 86_400
 LEASES_END = NEXT_KEY_WAIT // SECOND + 5  # Seconds after which the lease of a replaced key is gone.
 NEVER = float("inf")
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 in_both_kinds = pytest.mark.parametrize("keyspace", ["", "orders"])
 
 
@@ -136,7 +136,6 @@ def write_and_fail_over(sites, rng):
     return writes
 
 
-@pytest.mark.slow
 @in_both_kinds
 def test_a_copied_key_lives_for_its_ttl_and_at_most_twice_as_long(tmp_path, keyspace):
     seen, wanted = Counter(), ["outdated key survives", "key expires"]

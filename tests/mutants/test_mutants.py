@@ -59,7 +59,7 @@ def test_a_surviving_mutant_is_reported() -> None:
     assert "not run" in trial(forgotten, simulator=False).survived
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("trials in their own processes")
 def test_a_test_that_times_out_has_not_found_the_mutant(tmp_path) -> None:
     tests = tmp_path / "test_two.py"

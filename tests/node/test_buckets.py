@@ -35,6 +35,7 @@ def shrink_to(cluster, *voters):
     assert cluster.result(partial(cluster.leader(DEFAULT_GROUP).default.change_members, Members(voters))) is None
 
 
+@pytest.mark.slow
 def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():
     cluster = with_bucket(InspectedCluster(segment_size=5000, flush_interval=SECOND))
     for number in range(300):
@@ -47,6 +48,7 @@ def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():
     assert [ask(cluster, 1, Get(1, b"%d" % key)).value for key in range(10)] == [30] * 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["log", "table"])
 def test_a_node_that_has_lost_writes_names_its_next_ones_differently(lost):
     """Otherwise the others would take its next writes for those that they have seen."""
@@ -104,6 +106,7 @@ def test_a_node_forwards_a_change_to_a_sick_owner_last(cluster):
     assert cluster.now - began < SECOND // 4
 
 
+@pytest.mark.slow
 def test_the_ring_follows_the_members(cluster):
     for key in range(20):
         add(cluster, 1, b"%d" % key)
@@ -123,6 +126,7 @@ def test_the_ring_follows_the_members(cluster):
     assert [ask(cluster, 4, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("quorum", "leaving"), [(2, [3]), (1, [2, 3])])
 def test_a_member_that_is_lost_during_a_handover_is_dropped_although_too_few_remain(quorum, leaving):
     """No other member can join before the handover ends, and the handover waits for the lost one."""

@@ -51,6 +51,7 @@ def test_keys_and_renewals_of_tokens_do_not_reach_a_data_node(cluster):
     assert dict(node.default.table.scan(b"\x01", None)) == catalog.rows(cluster.nodes[1].default.table)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remembered", [1, 100])
 def test_a_node_gets_the_changes_that_it_has_missed(cluster, monkeypatch, remembered):
     monkeypatch.setattr(publisher, "MAX_CHANGES", remembered)

@@ -105,6 +105,7 @@ def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch)
     assert cluster.nodes[3].default.snapshots.pulled_chunks == pulled, "it pulls the snapshot again and again"
 
 
+@pytest.mark.slow
 def test_earlier_eras_are_sent_only_to_a_process_that_may_be_behind():
     cluster = InspectedCluster()
     serving(cluster, continue_from(cluster, {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}, "a"))

@@ -57,7 +57,7 @@ def random_command(chance: Random, revision: int) -> c.Command:
     return chance.choices(list(weights), list(weights.values()))[0]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "cache_bytes"), [(0, 0), (1, 0), (2, 2000), (3, 1 << 20)])
 def test_commands_have_the_same_replies_and_rows_as_without_an_index(seed, cache_bytes, monkeypatch):
     monkeypatch.setattr(group, "TABLE_CACHE_BYTES", cache_bytes)

@@ -29,6 +29,7 @@ def test_all_nodes_open_a_new_keyspace_and_serve_it(cluster):
         assert [cluster.get(each, key) for each in (1, 2, 3)] == [b"1"] * 3
 
 
+@pytest.mark.slow
 def test_a_killed_node_opens_its_groups_again(cluster):
     cluster.create()
     cluster.put(1, b"a", b"1")
@@ -56,6 +57,7 @@ def await_members(cluster, members):
     cluster.until(all_groups_have_them)
 
 
+@pytest.mark.slow
 def test_all_groups_follow_the_members_of_the_default_group(cluster):
     cluster.create()
     cluster.put(1, b"a", b"1")
@@ -114,6 +116,7 @@ def test_leaders_are_spread_over_the_members(cluster):
     cluster.until(lambda: all(cluster.leader(group) is cluster.nodes[expected[group]] for group in expected))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_node_without_its_table_keeps_the_log_of_all_groups_until_it_knows_them_again(consensus):
     """Its rows come back with the log of the default group. Until then, segments of the log may begin and end."""
@@ -137,6 +140,7 @@ def test_a_node_without_its_table_keeps_the_log_of_all_groups_until_it_knows_the
     assert not one.failures
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_group_with_few_writes_keeps_no_old_segments_of_the_log(consensus):
     """The other group's puts fill the log. After a restart, both logs and states are complete."""
@@ -166,6 +170,7 @@ def test_a_start_reads_few_segments_if_the_other_groups_have_short_logs():
     assert cluster.get(1, b"z") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 @pytest.mark.parametrize("lost", ["table", "log"])
 def test_a_node_recovers_all_groups_from_the_others(consensus, lost):
@@ -231,6 +236,7 @@ def gone(node, groups):
     return not any(map(node.has_rows, groups)) and not node.host.groups.keys() & {*groups}
 
 
+@pytest.mark.slow
 def test_a_deleted_keyspace_ends_on_all_nodes_and_its_name_can_be_used_again(cluster):
     first = cluster.create()
     cluster.put(1, b"a", b"old")
@@ -254,6 +260,7 @@ def test_a_deleted_keyspace_ends_on_all_nodes_and_its_name_can_be_used_again(clu
         assert cluster.get(number, b"a") == b"new" and gone(node, first.groups) and not node.failures
 
 
+@pytest.mark.slow
 @replaces_compiled_code
 def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     """It has the row that says so, and still has the groups' states and logs."""
@@ -270,6 +277,7 @@ def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     assert not node.failures and not node.host.log.hard_states.groups.keys() & {*keyspace.groups}
 
 
+@pytest.mark.slow
 def test_a_restart_does_not_compact_the_store_for_an_earlier_deletion(cluster, monkeypatch):
     """The log may have old records of the deleted groups for a long time."""
     cluster.create()
@@ -307,6 +315,7 @@ def turns(cluster):
     return sum(group.turn_count for node in cluster.nodes.values() for group in node.host.groups.values())
 
 
+@pytest.mark.slow
 def test_idle_groups_and_single_writes_need_few_turns(cluster):
     def idle_turns():
         before = turns(cluster)

@@ -30,6 +30,7 @@ def test_all_members_retain_the_log_through_restarts_until_the_absent_one_has_it
     assert not any(world.retained())
 
 
+@pytest.mark.slow
 @each_engine
 def test_a_log_that_outgrows_a_snapshot_is_deleted(engine):
     world = Absence(engine)
@@ -55,6 +56,7 @@ def test_the_retained_log_takes_at_most_half_of_the_room():
     assert world.come_back() == 1
 
 
+@pytest.mark.slow
 @each_engine
 @pytest.mark.parametrize("files", ["wal.retained-", "wal.index-"])
 def test_damaged_retained_files_cost_only_a_snapshot(engine, files):
@@ -148,6 +150,7 @@ def deposed_leader(cluster):
     return old
 
 
+@pytest.mark.slow
 @crash_engines
 def test_a_deposed_leader_needs_no_snapshot(engine):
     cluster = with_short_logs(engine)

@@ -42,6 +42,7 @@ def has_recovered(node):
     return alarms(node) and not any(group.log_damage for group in node.host.groups.values())
 
 
+@pytest.mark.slow
 @engines
 @pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
 def test_a_member_is_told_of_its_rollback_and_catches_up(engine, place):
@@ -58,6 +59,7 @@ def test_a_member_is_told_of_its_rollback_and_catches_up(engine, place):
     assert not alarms(node) and keys_at(node) == [b"a", b"b", b"c"]
 
 
+@pytest.mark.slow
 @engines
 def test_a_copy_that_has_lost_its_generation_is_noticed_each_time(engine):
     cluster = InspectedCluster(engine)
@@ -92,6 +94,7 @@ def test_a_member_does_not_vote_without_the_entries_that_it_had_acknowledged(eng
     cluster.until(lambda: all(keys_at(each) == [b"a"] for each in cluster.nodes.values()))
 
 
+@pytest.mark.slow
 @engines
 def test_all_groups_recover_also_those_that_the_copy_does_not_know(engine):
     cluster = InspectedCluster(engine)
@@ -112,6 +115,7 @@ def test_all_groups_recover_also_those_that_the_copy_does_not_know(engine):
     assert not node.said
 
 
+@pytest.mark.slow
 @engines
 @pytest.mark.parametrize("case", ["leader", "leader before its heartbeat", "follower"])
 def test_one_of_two_voters_catches_up_although_the_other_is_no_quorum(engine, case):
@@ -143,6 +147,7 @@ class RecordedCluster(InspectedCluster):
         super().found(*numbers)
 
 
+@pytest.mark.slow
 @engines
 @pytest.mark.parametrize("past", ["none", "rollback", "damaged log", "lost hard state"])
 def test_late_and_repeated_frames_raise_no_alarm(engine, past):

@@ -73,6 +73,7 @@ def test_a_wrong_estimate_only_delays_a_snapshot():
     assert not world.lag_report()
 
 
+@pytest.mark.slow
 def test_a_trial_stays_within_the_room_and_is_rarely_repeated():
     world = without_room("raft")
     assert not world.run_until(lambda: not world.lag_report(), 80 * SECOND)

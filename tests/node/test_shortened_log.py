@@ -87,7 +87,7 @@ def test_a_copy_that_also_lacks_the_hard_state_is_refused():
         Scene(disk)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_a_shortened_log_and_a_lagging_member_are_no_quorum(engine, tmp_path):
     with virtual_cluster(tmp_path) as cluster:
@@ -125,7 +125,7 @@ def cut_log(world, node):
     disk.restore({name: each for name, each in image.items() if name not in later})
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos", "pbft"])
 def test_the_loss_is_known_without_peers_after_a_crash_at_any_step_of_the_start(engine):
     world = World(1, consensus=ENGINES[engine], nodes=4 if engine == "pbft" else 3, clients=1, faults=[])

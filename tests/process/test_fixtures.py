@@ -208,6 +208,7 @@ def test_a_program_has_the_faults_of_a_cluster(ostraka_program, tmp_path, monkey
         ostraka_program("missing.py", nodes=1)
 
 
+@pytest.mark.slow
 def test_the_simulated_example_of_the_guide_passes() -> None:
     names: dict[str, Any] = {"__name__": __name__}
     exec(SIMULATED, names)

@@ -47,6 +47,7 @@ def test_errors_name_the_wrong_flag(tmp_path: Path, flags: list[str], said: str)
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_the_server_refuses_to_run_without_asserts(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-O", *SERVE[1:]], capture_output=True, text=True, timeout=60, cwd=tmp_path, check=False

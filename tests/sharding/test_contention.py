@@ -32,6 +32,7 @@ def join(key, start, end, lease=0):
     return Txn((Compare(key, target=CompareTarget.CREATE),), (Put(key, b"", lease), owner), (Range(key), owner))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_session", [False, True])
 @pytest.mark.parametrize(("start", "end"), [(b"q", b"r"), (b"l", b"r")], ids=["one group", "two groups"])
 def test_all_callers_of_a_mutex_join_its_queue_with_few_commands(start, end, has_session, monkeypatch):
@@ -118,6 +119,7 @@ def call_commands(world, results, left):
     world.call(lambda coordinator: coordinator.execute(command), answered)
 
 
+@pytest.mark.slow
 def test_deletions_and_reads_of_busy_ranges_are_serializable_under_all_faults(monkeypatch):
     monkeypatch.setattr(deletions, "ROWS_PER_ENTRY", 1)
     monkeypatch.setattr(deletions, "MIN_ROWS", 1)

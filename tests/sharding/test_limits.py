@@ -88,7 +88,7 @@ def many_reads(*first):
 # ---- Results ---------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("writes", [(), (Put(b"b"),), (Put(b"z"),), (Put(b"z"), Put(b"a", LARGE))], ids=len)
 def test_too_large_results_are_refused_before_they_are_built(keyspace, writes, monkeypatch):
     monkeypatch.setattr(results, "MAX_RESULT_BYTES", 1 << 20)
@@ -259,7 +259,7 @@ def single_writes_beside_single_ranges(size):
     return [Prepare(txn(1, number), 1, *part) for number, part in enumerate(parts)]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, -1], ids=["ranges first", "writes first"])
 @pytest.mark.parametrize("commands", [writes_beside_ranges, single_writes_beside_single_ranges])
 def test_the_work_for_locks_grows_like_their_number(commands, order):
@@ -285,7 +285,7 @@ def puts_and_ranges(coordinator, size):
     return coordinator.execute(Txn((), (*operations, Put(b"z"))))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("request_of", [deletions_and_puts, overlapping_reads, puts_and_ranges])
 def test_the_work_for_a_request_grows_like_its_size(request_of):
     def work(size):

@@ -259,7 +259,7 @@ def test_another_node_continues_or_cancels_a_move(keyspace, steps, cancel):
     assert sorted(held) == [(b"", Holding.NOTHING), (b"", Holding.OWNED)]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(("callers", "size"), [(16, 40_000), (150, 10)])
 def test_a_move_ends_while_callers_write_faster_than_small_pages_copy(keyspace, monkeypatch, callers, size):
     monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 2000 if size > 10 else 150)

@@ -18,6 +18,7 @@ def test_the_model_notices_each_broken_rule_of_a_ledger_with_keys(broken, world)
     assert explore(WORLDS[world], broken)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("broken", "world"), [each for each in MUTANTS if each[1] in ("rivals", "lease", "stacked", "stacked+")]
 )

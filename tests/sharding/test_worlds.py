@@ -90,6 +90,7 @@ def test_queries_go_to_other_nodes():
     explore(ListAppend, faults=FORGETFUL._replace(remote=0.5, stalls=0.01))
 
 
+@pytest.mark.slow
 def test_batches_of_many_clients():
     counts = sum((run(Scattered, seed, crowd=30).counts for seed in range(SEEDS // 2)), Counter())
     assert counts["CommitBatchWithReasons"] > 2 * SEEDS, counts

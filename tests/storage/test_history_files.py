@@ -108,6 +108,7 @@ def written_for_rounds(history, rounds, updates):
     return written / (rounds * updates * ROW_BYTES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("updates", "rounds", "most"), [(OBJECTS, 3, 2.5), (OBJECTS // 20, 30, 4)])
 def test_a_steady_state_writes_each_update_only_a_few_times(history, updates, rounds, most):
     history.round(updates)

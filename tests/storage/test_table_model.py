@@ -12,7 +12,7 @@ from ostraka.storage.sqlite.store import SqliteStore
 from tests.storage.table_model import PREFIXES, SEEDS, Compared
 from tests.storage.table_steps import on_rocksdb
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 STEPS = 250

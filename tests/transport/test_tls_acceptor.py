@@ -150,7 +150,7 @@ def test_hellos_and_answers_that_arrive_together_do_not_block_the_loop(credentia
         assert port.longest_delay < 4 * STEP_TIME
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_above_its_capacity_a_port_completes_as_many_handshakes_as_it_can_and_says_so(credentials):
     with slow_port(credentials, round_trip=0.15) as port:
         times = asyncio.run(port.call_many(12 * 2 * CAPACITY, interval=1 / (2 * CAPACITY), timeout=3))
@@ -159,7 +159,7 @@ def test_above_its_capacity_a_port_completes_as_many_handshakes_as_it_can_and_sa
     assert [each.partition(":")[0] for each in port.problems] == ["TLS handshakes are behind"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_callers_that_connect_again_and_again_starve_nobody(credentials):
     async def call_four_times(port):
         return [await port.call() for _ in range(4)]

@@ -22,6 +22,7 @@ from tests.virtual.system.world import World
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.real("it compares the rig with real processes"))],

@@ -49,6 +49,7 @@ def both_keyspaces(cluster, node):
     return [cluster.client(node), cluster.client(node, keyspace="orders")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backup", ["none", "complete", "incremental"])
 def test_only_the_leases_of_keys_and_of_programs_stay(cluster, tmp_path, backup):
     flags = [f"--backup-dir={tmp_path}/backups", "--backup-incremental", "--backup-interval=5s"]
@@ -80,6 +81,7 @@ def test_a_restored_snapshot_keeps_the_kinds_of_leases(cluster, tmp_path):
     check_logout([cluster.client()], [own])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [16, 17])
 def test_pbft_ends_them_for_any_client_once_all_members_can(cluster, tmp_path, monkeypatch, version):
     monkeypatch.setattr("ostraka.server.assembly.platform.COMMAND_VERSION", version)

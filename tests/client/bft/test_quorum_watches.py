@@ -306,7 +306,7 @@ FAULTS = (
 )
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_a_watch_is_correct_with_one_faulty_member(tmp_path, fault: Fault) -> None:
     """During the watch, keys change, and connections to correct members are lost."""

@@ -116,6 +116,7 @@ def test_it_reads_one_batch_ahead_in_the_thread_of_its_caller(client):
     assert guests.put_many(rows()) == guests.count(index="seat") == 2 * BATCH + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bad", "cause"),
     [

@@ -74,6 +74,7 @@ def requests_of(monkeypatch):
     return record
 
 
+@pytest.mark.slow
 def test_the_requests_of_each_call(run, requests_of):
     @run
     async def _(client, users):

@@ -176,6 +176,7 @@ class Trial:
             action(self.rng.choice(versions), self.rng.randrange(ROWS))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 4))
 def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace, seed):  # noqa: F811
     trial = Trial(client, f"{keyspace} {seed}")

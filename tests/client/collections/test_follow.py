@@ -85,6 +85,7 @@ def small_batches(monkeypatch):
     monkeypatch.setattr(following, "BATCH_ROWS", 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(share(3)))
 def test_each_batch_leads_to_the_rows_of_its_revision(client, seed):
     rng, orders, consumer, seen = Random(seed), orders_of(client), Consumer(), Counter()
@@ -117,6 +118,7 @@ def test_each_batch_leads_to_the_rows_of_its_revision(client, seed):
     assert consumer.restarts == 4 and min(seen[True], seen[False]) > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["default", "sharded"])
 @pytest.mark.parametrize("seed", range(share(3)))
 def test_members_fail_while_a_consumer_follows(tmp_path, keyspace, seed):
@@ -156,6 +158,7 @@ def test_a_first_copy_outlasts_the_history(client):
     assert consumer.restarts == 1
 
 
+@pytest.mark.slow
 def test_an_idle_consumer_keeps_its_copy(cluster, client):
     orders, consumer = orders_of(client), Consumer()
     orders.put(Order(1))
@@ -200,6 +203,7 @@ def test_a_first_copy_waits_for_the_cluster(cluster):
     assert consumer.restarts == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("later_writes", [0, 5])
 def test_an_older_disk_begins_a_new_copy(cluster, later_writes, is_running):
@@ -274,6 +278,7 @@ def test_a_row_that_does_not_fit_stops_the_consumer_until_it_is_corrected(cluste
     assert consumer.restarts == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(share(3)))
 def test_rows_that_did_not_fit_leave_no_trace_once_they_are_replaced(client, seed):
     rng, orders, copy, position, errors = Random(seed), orders_of(client, PaidOrder), {}, None, 0

@@ -108,6 +108,7 @@ def test_an_update_and_a_deletion_return_the_row_that_they_have_changed(run, bef
         assert await users.update(1, city="Bonn") is await users.get(1) is None
 
 
+@pytest.mark.slow
 @each_write
 @pytest.mark.parametrize("change", ["build", "drop_index", "drop"])
 def test_a_write_follows_a_schema_that_changes_after_its_read(run, before_next_txn, write, change):

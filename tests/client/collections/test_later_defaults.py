@@ -45,6 +45,7 @@ READS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("default", "selection", "expected"),
     [
@@ -75,6 +76,7 @@ def test_a_stored_none_does_not_count_as_the_default(cluster, index, end):
     assert [row.id for row in optional.scan()] == [11]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("index", "end"), [("rank", 5), (BY_RANK, (7, 5))])
 def test_a_user_who_may_only_read_finds_them_before_an_end(cluster, index, end):
     store_older_rows(cluster.client(), "tasks", index)
@@ -151,6 +153,7 @@ def repeated(client, lookup):
         return lookup(), len(requests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("default", [0, lambda: 0], ids=["constant", "factory"])
 @pytest.mark.parametrize("fields", [("rank",), BY_RANK])
 @pytest.mark.parametrize("keyspace", ["", "sharded"])

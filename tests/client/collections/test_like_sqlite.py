@@ -17,7 +17,7 @@ from tests.client.typed_json.records import KINDS, record
 from tests.seeds import share
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 CALLS = 60  # For each deploy.
 MAX_FIND_REQUESTS = 2  # For a repeated lookup: its rows, and the search for rows that lack a default.

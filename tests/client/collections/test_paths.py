@@ -316,6 +316,7 @@ def test_the_limits_of_a_row(client):
     assert not entries(client)
 
 
+@pytest.mark.slow
 def test_batches_of_long_lists_fit_their_transactions(client):
     """The entries of these rows take more than one transaction, although the rows are small."""
     name = "orders" * 100
@@ -379,6 +380,7 @@ def shown(row, index):
     return {value if index == "a" else value["b"] if isinstance(value, dict) else value and value.b for value in values}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_lookup_agrees_with_a_read(client, change):
     stored, index, versions = CHANGES[change]

@@ -50,6 +50,7 @@ CALLS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [("last_used",), ("token", "last_used")])
 @pytest.mark.parametrize("is_key", [False, True])
 def test_a_bound_has_a_zone_only_if_the_rows_have_one(client, fields, is_key):

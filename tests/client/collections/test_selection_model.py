@@ -399,6 +399,7 @@ def test_a_selection_has_the_rows_of_the_model(setting):
     assert all(setting.seen[what] for what in ("selected row", "deleted row", "cursor", "duplicate")), setting.seen
 
 
+@pytest.mark.slow
 def test_a_selection_beside_writers_has_the_rows_of_one_revision(setting):
     for seed in seeds(setting, 2):
         setting.run(ContendedTrial, seed, setting.other_client)

@@ -132,6 +132,7 @@ def rows_with(client, annotation, values, validates=True):
     return rows, model
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_nested_value_is_stored(client, shape):
     annotation, value, expected = SHAPES[shape]

@@ -33,7 +33,7 @@ from tests.client.typed_json.records import TWICE
 from tests.seeds import share
 from tests.virtual.cluster import virtual_cluster
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 class Colour(Enum):

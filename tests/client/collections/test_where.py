@@ -94,6 +94,7 @@ CASES = [
 ]
 
 
+@pytest.mark.slow
 def test_each_use_agrees_with_a_comprehension(orders):
     for number, (select, holds) in enumerate(CASES):
         selection, expected = select(orders), [row for row in ROWS if holds(row)]

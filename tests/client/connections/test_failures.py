@@ -392,7 +392,7 @@ print("fine")
 """
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("gevent in its own process")
 def test_the_client_works_with_gevent(endpoint: str) -> None:
     done = subprocess.run(

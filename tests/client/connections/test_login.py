@@ -220,7 +220,7 @@ async def test_a_watch_ends_when_its_user_loses_the_permission(guarded: Cluster)
         await root.call(f"{AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user="ada", role="ada"))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("etcd's server, and ours beside it")
 async def test_everything_continues_after_the_server_has_forgotten_the_token(guarded: Cluster) -> None:
     """Watch, lease, lock and leadership. The restart also ends all connections."""

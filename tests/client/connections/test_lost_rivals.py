@@ -6,7 +6,7 @@ import pytest
 
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 MAX_DELAY = 5  # Virtual seconds. The silent connection itself ends only after ten.

@@ -210,6 +210,7 @@ async def cancel_at_each_wait(seed, program):
                 return task.result()
 
 
+@pytest.mark.slow
 async def test_cancellations_at_any_point_leave_nothing_held(client):
     handles, entered = {}, set()
 

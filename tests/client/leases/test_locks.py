@@ -278,7 +278,7 @@ def test_locks_and_elections_for_threads(endpoint: str) -> None:
                     client.lock("other").acquire(timeout=0.1)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "shared lease", "write lock", "semaphore"])
 def test_locks_follow_the_idioms_of_threading(endpoint, kind):
     with Client(endpoint) as client, client.lease(60) as lease:

@@ -102,7 +102,7 @@ async def replica(endpoint, function, **options):
     await working
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(("missed", "hours"), [("all", [1, 2, 3, 4, 5]), ("last", [1, 5])])
 async def test_each_time_runs_once_between_deploys_and_after_an_outage(endpoint, clock, missed, hours):
     def note(run):

@@ -137,7 +137,7 @@ async def test_only_the_oldest_worker_takes_items_of_a_full_database(endpoint):
             assert await new.length() == 0
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [0, 1e-6])
 async def test_many_workers_need_few_calls_for_an_item(endpoint, delay):
     """A dead worker has left its announcement. One worker needs 4 calls for an item, and 16 racing ones need 24."""
@@ -297,7 +297,7 @@ async def leave(client, begin):
         begin()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_reply", [False, True])
 @pytest.mark.parametrize("call", [run_saga, count, proclaim, leave])
 async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, loses_reply, monkeypatch):

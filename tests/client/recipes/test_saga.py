@@ -210,7 +210,7 @@ UNSAVED = {
 }
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("act", UNSAVED.values(), ids=UNSAVED)
 async def test_a_step_that_can_not_be_saved_is_undone(endpoint, act):
     log = []

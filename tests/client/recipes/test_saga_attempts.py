@@ -182,7 +182,7 @@ def test_long_pauses_are_saved_and_end_with_their_time_limit(endpoint, clock):
             saga.step(**wrong)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "transaction", "impossible"])
 async def test_a_run_that_is_cancelled_at_any_moment_is_undone_or_refuses(member, kind):
     """The cancellation comes before each request in turn."""

@@ -49,7 +49,7 @@ time.sleep(0.2)
 """
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.real("the exit of a program")
 @pytest.mark.parametrize("is_directory", [False, True])
 def test_daemon_threads_end_quietly_with_their_program(member, tmp_path, is_directory):

@@ -82,7 +82,7 @@ async def stopped_at(number, is_executed, endpoint, work):
     return is_reached.is_set()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("is_executed", [False, True])
 async def test_a_stop_during_any_request_repeats_no_finished_step_and_uses_no_attempt(member, is_executed):
     def pay(step):

@@ -140,6 +140,7 @@ def test_a_hot_key_is_reserved_before_the_first_commit_until_it_stays_unchanged(
         assert own.get("k").value == b"a.b...."
 
 
+@pytest.mark.slow
 async def test_more_transactions_than_a_member_has_reservations_all_commit(endpoint):
     async with AsyncClient(endpoint, timeout=FOR_BULK_WORK) as client:
         await client.put("n", "0")

@@ -172,6 +172,7 @@ def test_a_count_keeps_its_ttl_and_begins_again_if_it_expires_before_the_commit(
         t.put("other", lease=leases[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jitter", [0, 20])
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_repeated_puts_share_leases_that_never_end_early(client, monkeypatch, jitter, in_transaction):

@@ -26,7 +26,7 @@ WORKERS = 6
 MIN_LOST_ANSWERS = 20  # The test continues until the proxies have lost this number of replies.
 
 pytestmark = [
-    pytest.mark.medium,
+    pytest.mark.slow,
     pytest.mark.real("proxies with a thread and sockets of their own"),
     pytest.mark.skipif(CONSENSUS == "pbft", reason="three PBFT members survive no fault"),
     pytest.mark.parametrize("keyspace", ["bank", "default"]),

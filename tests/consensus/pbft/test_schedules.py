@@ -27,7 +27,7 @@ from ostraka.testing.engine_cluster import EngineCluster, EngineMember
 from ostraka.testing.engine_contract import change_faults, tight_settings
 from tests.seeds import IS_SOAK
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 class Betrayed(EngineCluster):

@@ -27,7 +27,7 @@ class Delaying(EngineCluster):
         self.later(delay, partial(super().transmit, member, send))
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(("slow", "view"), [((), 0), ((1,), 1), ((1, 2, 3, 4), 2)])
 def test_a_slow_primary_is_replaced_unless_the_others_are_no_faster(slow, view):
     cluster = Delaying(PBFT, 1, nodes=4)

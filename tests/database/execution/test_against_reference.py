@@ -95,6 +95,7 @@ def check_history(reference: Reference, store: LocalDatabase) -> None:
     assert store.database.digest(store.table) == digest_of(store.table)
 
 
+@pytest.mark.slow
 @settings(max_examples=share(400), suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(commands, min_size=1, max_size=40))
 def test_random_commands_give_the_same_results_as_the_reference(sequence: list[Any]) -> None:

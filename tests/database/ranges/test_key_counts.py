@@ -45,6 +45,7 @@ class Keys:
         return self.read(Range(key, end, revision=revision, count_only=True)).count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_counts_and_pages_equal_those_of_a_scan_although_changes_are_written_late(seed):
     rng, keys, last = Random(seed), Keys(), {}

@@ -44,7 +44,7 @@ def listed(store, query, cache_bytes=1 << 20, max_rows=100, counting=Counting.FI
     return listing.response
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("cache_bytes", [3_000, 1 << 20])
 def test_random_lists_between_random_writes(store, cache_bytes):
     rng, names = Random(cache_bytes), [*KEYS, b"c" * 200]

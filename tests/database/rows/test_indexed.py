@@ -598,7 +598,7 @@ STEP_WEIGHTS = {step.__name__: weight for step, weight in WEIGHTS.items()} | {
 }
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [

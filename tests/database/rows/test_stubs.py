@@ -165,7 +165,7 @@ def test_replicas_with_and_without_stubs_agree_after_each_command(seed, misses, 
     assert seen > 200
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [*((Changing, seed) for seed in range(SEEDS // 3)), *((ChangingInMemory, seed) for seed in range(SEEDS))],

@@ -44,7 +44,7 @@ CORRECT_IN_CI = {
 }
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("pair", with_long_searches(PAIRS, *LONG_PAIRS), ids=", in the one that ".join)
 def test_a_mistake_is_explained_in_its_stage(pair):
     name, solution = pair
@@ -56,7 +56,7 @@ def test_a_mistake_is_explained_in_its_stage(pair):
         assert explanation in failure
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", UNFINISHED)
 def test_a_stage_needs_no_rule_of_a_later_one(stage):
     engine = engine_with(UNFINISHED[stage])

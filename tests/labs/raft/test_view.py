@@ -175,6 +175,7 @@ def test_an_error_quotes_the_code_that_runs_and_an_outdated_tab_is_told_so(brows
     assert "an earlier version of your file" in text_of(browser, "status")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("mutant", "headline", "shown"),
     [

@@ -22,6 +22,7 @@ def add_sites(cluster):
         assert cluster.do(c.SetNodeState(member, c.NodeState.DRAINING)) == c.Done()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 @pytest.mark.parametrize("second", [4, 5])
 def test_the_next_zone_leads_while_the_first_one_is_down(consensus, second):
@@ -48,6 +49,7 @@ def test_zones_need_the_new_command_version_and_a_placed_keyspace():
     assert "keyspace update orders --replicas" in cluster.do(c.SetLeaderZones("orders", ())).message
 
 
+@pytest.mark.slow
 def test_in_the_zone_of_the_leaders_a_get_takes_one_round_trip_and_a_put_at_most_two():
     round_trips = {(4, 5): 30, (5, 6): 120, (4, 6): 150}
 

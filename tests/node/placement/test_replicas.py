@@ -85,6 +85,7 @@ def cluster(request):
     return Five(request.param)
 
 
+@pytest.mark.slow
 def test_a_group_moves_away_and_back_and_survives_restarts(cluster, by_hand):
     cluster.place(1, 2, 3).move(4, 5, 3)
     assert not cluster.nodes[1].has_rows(GROUP)
@@ -183,6 +184,7 @@ def test_a_move_copies_at_a_limited_speed_and_frees_the_log(by_hand, monkeypatch
     assert not cluster.nodes[3].host.log.wal.holders(3) and log_id not in cluster.nodes[4].host.log.wal.holders(3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_group_without_a_quorum_keeps_no_old_segments_of_the_log(consensus, by_hand):
     cluster = Five(consensus, tail=1, flush_interval=SECOND, segment_size=2000)
@@ -235,6 +237,7 @@ def test_a_node_that_stays_stalled_is_replaced_but_a_slow_one_is_not():
     assert len(cluster.placement.nodes) == 3
 
 
+@pytest.mark.slow
 def test_a_keyspace_has_a_replica_on_every_member_until_it_gets_a_number(cluster):
     cluster.create(data_groups=1)
     cluster.put(1, b"k", b"1")
@@ -246,6 +249,7 @@ def test_a_keyspace_has_a_replica_on_every_member_until_it_gets_a_number(cluster
         assert cluster.get(cluster.placement.leader, b"k") == b"1"
 
 
+@pytest.mark.slow
 def test_a_removed_member_is_replaced_at_once(cluster):
     cluster.place(1, 2, 3)
     cluster.change_members(Members((2, 3, 4, 5)))
@@ -284,6 +288,7 @@ def test_members_that_missed_the_end_of_their_group_do_not_keep_each_other_runni
         assert "was removed" in str(node.failures[0])
 
 
+@pytest.mark.slow
 def test_a_removed_member_hands_its_group_to_the_last_one(cluster):
     cluster.change_members(Members((1, 2)))
     for number in (3, 4, 5):
@@ -296,6 +301,7 @@ def test_a_removed_member_hands_its_group_to_the_last_one(cluster):
     assert cluster.get(1, b"k") == b"1"
 
 
+@pytest.mark.slow
 def test_the_space_of_a_deleted_replica_is_returned_once_the_disk_has_room_for_that(by_hand):
     cluster, results = Five().place(1), [None, Overloaded("no room")]
     cluster.nodes[1].store.compact = lambda done: done(results.pop())
@@ -383,6 +389,7 @@ def findings(cluster):
     return [each.what for each in problems(cluster.planner.keyspaces.placer.overview())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("consensus", "first", "nodes"), [("raft", 1, (4,)), ("multipaxos", 4, (4,)), ("raft", 4, (4, 5))]
 )
@@ -398,6 +405,7 @@ def test_a_log_that_no_other_replicas_can_repair_stops_only_its_keyspace(by_hand
     cluster.until(lambda: not cluster.holders() and not findings(cluster))
 
 
+@pytest.mark.slow
 def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     cluster = Five().place(1)
     cluster.frames.lose = lambda sender, to, frame: to == 2 and is_of_group(frame)
@@ -408,6 +416,7 @@ def test_a_move_without_progress_is_given_up_for_another_target(monkeypatch):
     assert cluster.get(3, b"k") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returning", [4, 5])
 @pytest.mark.parametrize("target_drains", [False, True])
 def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
@@ -429,6 +438,7 @@ def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
     cluster.put(1, b"k", b"2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "is_removed", "detail"),
     [((1, 5), True, " without the removed nodes"), ((5, 1), True, " without the removed nodes"), ((5, 1), False, "")],
@@ -444,6 +454,7 @@ def test_an_empty_replacement_does_not_hide_the_loss_of_a_quorum(by_hand, nodes,
     assert findings(cluster)[0] == f"there is no quorum in the keyspace orders{detail}"
 
 
+@pytest.mark.slow
 def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back(monkeypatch):
     cluster = Five()
     cluster.do(c.CreatePlacedKeyspace("orders", (), 1, ((1,), (2,), (2,), (3,), (4,), (5,))))

@@ -112,6 +112,7 @@ def count_reads(monkeypatch):
     return sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", ["link", "client", "start", "client beyond the memory"])
 @replaces_compiled_code
 def test_each_change_travels_once(cluster, monkeypatch, delay):
@@ -166,6 +167,7 @@ def test_a_new_watch_at_a_compacted_revision_is_not_served_from_memory(cluster):
     assert late == [f"compacted at {last}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_live", [True, False])
 def test_the_events_of_a_transaction_have_the_order_of_its_operations(cluster, is_live):
     watches = Watches(cluster, 3)
@@ -223,6 +225,7 @@ def test_a_watch_that_begins_during_a_read_gets_its_changes(cluster):
     assert events == [(revision, b"x", b"0", b"1")]
 
 
+@pytest.mark.slow
 def test_watches_that_resume_one_after_the_other_do_not_fetch_the_history_of_all_keys(cluster, monkeypatch):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", 3 * changes.ROW_BYTES)
     first, *_, last = [cluster.put(1, key, b"1").revision for key in [b"k", *[b"m", b"x"] * 20, b"l"]]
@@ -250,6 +253,7 @@ def test_events_wait_for_the_newest_permissions(cluster):
     assert len(events) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("moves", "seconds"), [(False, 0), (True, 3), (False, 7)])
 def test_a_compaction_ends_only_the_watches_of_a_node_that_is_seconds_behind(cluster, moves, seconds):
     watches, coordinator = Watches(cluster), cluster.at(1).coordinator

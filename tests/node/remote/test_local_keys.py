@@ -26,6 +26,7 @@ def test_a_node_names_its_replicas_and_the_groups_that_it_leads(cluster):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hidden", "shown"),
     [([(b"", b"c"), (b"k", b"")], [b"h", b"k"]), ([(b"", b"k")], [b"", b"p"]), ([(b"b", b"")], [])],

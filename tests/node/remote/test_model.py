@@ -71,6 +71,7 @@ def explore(broken=""):
     return visited
 
 
+@pytest.mark.slow
 def test_no_run_loses_a_change():
     assert any(each.published == 3 for each in explore())
 

@@ -76,6 +76,7 @@ def test_the_leader_of_the_ledger_cleans_up_a_group_on_other_nodes(cluster):
     assert cluster.get(5, b"k") == b"locked"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_ended", [True, False])
 def test_a_node_without_replicas_waits_until_a_reservation_ends_or_expires(cluster, is_ended):
     def reserve(node, name):
@@ -192,6 +193,7 @@ def test_a_proposal_whose_connection_breaks_has_an_unknown_outcome(cluster):
     assert cluster.at(2).groups[MIDDLE].query(HasLocks(TXN))
 
 
+@pytest.mark.slow
 def test_a_proposal_that_has_not_left_is_never_executed(cluster):
     cluster.disconnect(5)
     with pytest.raises(NotExecuted, match="no replica of the group 3 can serve: none can be reached"):
@@ -310,6 +312,7 @@ def measure_exactly(cluster):
         node.store.live_size = partial(live_size, node.store)
 
 
+@pytest.mark.slow
 def test_no_range_moves_while_a_node_of_the_keyspace_has_no_room(cluster, monkeypatch):
     monkeypatch.setattr(balancing, "ROUNDS_PER_DECISION", 1)
     monkeypatch.setattr(balancing, "MIN_STORED", 1 << 20)

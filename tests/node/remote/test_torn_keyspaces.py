@@ -54,6 +54,7 @@ def test_no_node_serves_a_torn_keyspace_until_the_newest_disk_is_back(older, tex
     assert [bank.balances(node) for node in bank.nodes] == [[98, 2]] * 5
 
 
+@pytest.mark.slow
 def test_a_ledger_serves_without_a_group_and_finds_the_tear_when_that_returns():
     bank = Bank()
     old = bank.copy(LEDGER_NODE)
@@ -69,6 +70,7 @@ def test_a_ledger_serves_without_a_group_and_finds_the_tear_when_that_returns():
             bank.balances(node)
 
 
+@pytest.mark.slow
 def test_copies_of_one_moment_are_served_also_by_nodes_that_have_seen_more():
     bank = Bank()
     copies = {number: bank.copy(number) for number in (LEDGER_NODE, GROUP_NODE)}
@@ -79,6 +81,7 @@ def test_copies_of_one_moment_are_served_also_by_nodes_that_have_seen_more():
     assert bank.balances(1) == [99, 1]
 
 
+@pytest.mark.slow
 def test_the_groups_are_compared_when_an_upgrade_ends():
     bank = Bank(version=c.VERSION_12)
     old = bank.copy(LEDGER_NODE)

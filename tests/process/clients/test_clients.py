@@ -54,6 +54,7 @@ def test_etcdctl_sees_one_leader_and_all_members(three: Cluster) -> None:
     assert etcdctl(three, "endpoint", "health", "-w", "json").count('"health":true') == len(three.nodes)
 
 
+@pytest.mark.slow
 def test_etcdctl_compares_hashes_and_defragments(three: Cluster) -> None:
     for value in range(50):
         etcdctl(three, "put", "hashed", str(value))

@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.harness.cluster import HOST, Cluster
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 AT_ONCE = struct.pack("ii", 1, 0)  # SO_LINGER: `close` resets the connection.

@@ -46,6 +46,7 @@ def test_nghttp_gets_a_reply_without_protocol_errors(three: Cluster, body: Path)
     assert "recv GOAWAY" not in shown and "[ERROR]" not in shown and "INVALID" not in shown, shown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("window", [16, 30], ids=["small windows", "large windows"])
 def test_all_requests_of_h2load_are_answered(three: Cluster, body: Path, window: int) -> None:
     url = f"{three.nodes[0].client_url}/etcdserverpb.KV/Put"

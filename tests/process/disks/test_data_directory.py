@@ -151,6 +151,7 @@ def newer_hard_state(data: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make_newer", [newer_segment, newer_identity, newer_hard_state, newer_table])
 def test_a_directory_of_a_newer_version_is_refused(start: Start, make_newer: Callable[[Path], Path]) -> None:
     if make_newer is newer_hard_state and not ENGINES[CONSENSUS].can_recover_log:
@@ -193,6 +194,7 @@ def test_a_damaged_log_is_refused_and_left_unchanged(start: Start) -> None:
     assert path.read_bytes() == before, "a damaged log must stay as it is"
 
 
+@pytest.mark.slow
 def test_a_damaged_table_never_serves_wrong_data(start: Start) -> None:
     """The member finds the damage when it starts or reads. It stops, or rebuilds the table from its log."""
     cluster = start(1)

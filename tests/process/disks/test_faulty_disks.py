@@ -35,6 +35,7 @@ def flip_a_bit(node: MemberProcess) -> int:
     return offset
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_a_damaged_log_is_restored_under_load(start: Start, consensus: str) -> None:
     cluster = start(3, consensus)
@@ -83,6 +84,7 @@ def test_a_member_in_log_recovery_reports_that_it_waits_for_the_others(start: St
     assert fetch([damaged.endpoint], key=b"a", serializable=True).kvs[0].value == b"b"
 
 
+@pytest.mark.slow
 @NEEDS_LOG_RECOVERY
 def test_a_member_stops_if_its_log_cannot_be_restored(start: Start) -> None:
     """Two of three logs are damaged, so the third member gets no quorum. Or both copies of a hard state are damaged."""
@@ -120,6 +122,7 @@ def put_and_damage(cluster: Cluster, node: MemberProcess, short: bool, damage: C
         damage(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("short", "damage"),
     [(False, damage_whole_file), (True, damage_whole_file), (True, make_unreadable)],
@@ -142,6 +145,7 @@ def test_a_damaged_table_is_rebuilt(
         assert len({len(pairs) for _, pairs in states.values()}) == 1 and len(states["n3"][1]) == 60
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("short", [False, True])
 def test_a_single_member_rebuilds_its_table_only_from_a_whole_log(
     short: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -81,6 +81,7 @@ def loss_after_restart(cluster: Cluster) -> str:
     return ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("point", "size", "run", "loss"),
     [

@@ -25,7 +25,7 @@ from tests.conftest import size
 from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 SIZE = 200 << 20  # Bytes of the volume.

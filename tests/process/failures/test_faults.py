@@ -36,7 +36,7 @@ def test_a_killed_leader_loses_no_acknowledged_write(start: Start, engine: str) 
     check_under_load(start(3, engine, FAST), kill_the_leader)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("engine", "fault"),
     [

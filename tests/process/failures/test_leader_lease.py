@@ -16,7 +16,7 @@ from tests.process.conftest import COMMAND, FAST
 from tests.process.recorder import leader, leader_of, until
 from tests.timeouts import DURING_FAULTS
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=["raft", "multipaxos"])

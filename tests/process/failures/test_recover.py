@@ -141,6 +141,7 @@ def test_a_damaged_log_loses_only_what_cannot_be_read(start: Start, tmp_path: Pa
     assert f"{SEGMENT}, offset " in printed and "19 keys" in printed and "MAY BE MISSING" in printed, printed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
 def test_sharded_keyspaces_are_saved_with_whole_transactions(
     start: Start, consensus: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -21,6 +21,7 @@ from tests.timeouts import DURING_FAULTS
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["raft", "pbft"])
 def test_a_member_with_an_older_copy_of_its_disk_logs_it_and_serves_again(start, consensus, tmp_path):
     cluster = start(3, consensus)
@@ -39,6 +40,7 @@ def test_a_member_with_an_older_copy_of_its_disk_logs_it_and_serves_again(start,
         shutil.copytree(tmp_path / "copy", node.data)
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_under_load_causes_no_unknown_outcome(tmp_path):
     cluster = Cluster(tmp_path / "cluster", 3, command=COMMAND, flags=STEADY)
     running = [True]

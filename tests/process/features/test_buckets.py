@@ -273,6 +273,7 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
                         time.sleep(0.1)
 
 
+@pytest.mark.slow
 def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     page = (Path(__file__).parents[3] / "docs/use/buckets.md").read_text()
     for name, kind in (("hits2", "counter"), ("titles2", "register"), ("users2", "map")):

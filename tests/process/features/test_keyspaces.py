@@ -170,6 +170,7 @@ def test_a_transaction_adds_at_the_port_of_a_keyspace(port: str) -> None:
         assert client.get("sum").value == b"5"
 
 
+@pytest.mark.slow
 def test_a_keyspace_is_usable_at_once_and_survives_restarts_and_the_loss_of_a_member(cluster: Cluster) -> None:
     first, second, third = cluster.nodes
     query = etcd.RangeRequest(key=b"\0", range_end=b"\0")
@@ -210,6 +211,7 @@ def test_all_groups_of_a_keyspace_move_to_a_new_member(tmp_path: Path) -> None:
             assert [pair.key for pair in found.kvs] == [b"alice", b"zoe"]
 
 
+@pytest.mark.slow
 def test_transfers_go_on_after_a_kill_and_a_watch_shows_each_one_whole(cluster: Cluster) -> None:
     """The sum of all accounts is the same at each revision that a watch reports, also while a range moves."""
     accounts = [f"{name}{number}" for name in ("ann", "zoe") for number in range(3)]

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.medium
 REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 
 
+@pytest.mark.slow
 async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
     async with Machines(tmp_path) as machines:
         [member] = await machines.found(1)

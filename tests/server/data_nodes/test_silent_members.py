@@ -33,6 +33,7 @@ def forwarding(directory, size=3, election_timeout=1000):
         yield cluster, node, source
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("election_timeout", [1000, 10_000])
 @pytest.mark.parametrize("fault", ["pause", "partition"])
 def test_a_watch_continues_at_another_member_within_five_seconds(fault, election_timeout, tmp_path):
@@ -70,6 +71,7 @@ def test_a_watch_stays_if_there_is_no_other_member(tmp_path):
         assert watch.outcome is None
 
 
+@pytest.mark.slow
 def test_an_idle_watch_stays_at_a_member_that_answers_again(tmp_path):
     with forwarding(tmp_path) as (cluster, node, source), closing(Connection(node)) as connection:
         watch, source_id = connection.watch_keys(), source.status().member

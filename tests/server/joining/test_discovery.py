@@ -72,7 +72,7 @@ async def test_a_late_founder_keeps_its_place_in_the_running_cluster(tmp_path):
         assert await discover(late, hello_of(late)) is None
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("has_majority", [True, False])
 async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeypatch, caplog, has_majority):
     async with Machines(tmp_path, "--auto-join") as machines:

@@ -30,6 +30,7 @@ def interrupt_replacement(cluster, step):
     return founder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["called", "removed", "added"])
 def test_a_founder_that_dies_during_its_replacement_founds_no_second_cluster(step, tmp_path):
     with virtual_cluster(tmp_path) as cluster:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.virtual.cluster import until, virtual_cluster
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 ROOT = "--user=root:secret"
 

@@ -125,6 +125,7 @@ async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(
         await start_with(node, "new")
 
 
+@pytest.mark.slow
 async def test_members_that_are_restored_one_by_one_refuse_a_member_of_an_earlier_restore(tmp_path):
     async def write(*members):
         for each in members:

@@ -11,6 +11,7 @@ from tests.server.machines import Machines, add_member, kill, restored, start, u
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 async def test_a_cluster_that_grew_from_one_member_repairs_its_first_two(tmp_path, monkeypatch, engine):
     async with Machines(tmp_path, f"--consensus={engine}") as machines:

@@ -105,7 +105,7 @@ def await_events(cluster, texts, *flags):
     return until(timeline_with_texts, 15)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_changes_through_a_data_node_name_the_client(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         cluster.found(1, "--bcrypt-cost=4")
@@ -135,7 +135,7 @@ def test_changes_through_a_data_node_name_the_client(tmp_path):
         assert all(OWN_ADDRESS in each for each in texts if "has asked" in each), "no node is an actor"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("removes_leader", [True, False])
 def test_a_member_that_removes_itself_names_its_callers(tmp_path, removes_leader):
     with virtual_cluster(tmp_path) as cluster:

@@ -113,6 +113,7 @@ def nothing(*arguments):
     yield PauseWork(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "cause", "stopped"),
     [
@@ -150,6 +151,7 @@ def test_work_that_has_stopped_is_a_finding_until_it_goes_on(kind, cause, stoppe
     assert not cluster.overdue() and not any(each.host.backlogs.of for each in cluster.nodes.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_backup", [False, True])
 def test_compacted_history_that_stays_for_watches_or_a_backup_is_no_backlog(has_backup):
     cluster = Monitored()
@@ -162,6 +164,7 @@ def test_compacted_history_that_stays_for_watches_or_a_backup_is_no_backlog(has_
     assert cluster.nodes[1].keyspaces.get("orders").compaction()[1] == has_backup
 
 
+@pytest.mark.slow
 def test_a_node_with_little_room_slows_the_moves_that_another_node_makes(monkeypatch):
     monkeypatch.setattr(EarlyCompaction, "check", lambda *_: None)  # It would replace the test's pressure.
     cluster = Monitored()

@@ -81,7 +81,7 @@ def test_each_kind_of_range_is_measured_once():
         assert value("etcd_server_request_duration_seconds_count", {"type": "Range", "success": success}) == count
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_keys_are_counted_while_they_change(monkeypatch):
     monkeypatch.setattr("ostraka.server.tasks.key_count.KEYS_PER_STEP", 1)
     world, rng = World(), random.Random(2)

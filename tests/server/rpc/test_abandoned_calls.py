@@ -166,6 +166,7 @@ def test_a_sharded_put_is_not_decided_after_its_caller_has_left(prefix, value):
     check_abandoned_puts(cluster, node, "orders", prefix, value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [b"", LARGE], ids=["batch", "general way"])
 def test_a_sharded_put_ends_while_its_member_learns_of_changed_roles(value):
     cluster, auth = sharded(((1,), (1,))), "/etcdserverpb.Auth/"
@@ -211,6 +212,7 @@ def test_a_put_that_has_left_is_never_called_not_executed(keyspace, value):
     assert cluster.keys(keyspace) == [b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["", "orders"])
 def test_an_abandoned_revocation_leaves_its_lease_alone(keyspace):
     cluster = sharded()
@@ -244,6 +246,7 @@ def test_a_put_ends_while_it_waits_for_a_reservation():
     assert cluster.keys() == [] and isinstance(error, NotExecuted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["", "orders"])
 def test_an_abandoned_lock_call_leaves_the_key_of_its_retry_alone(keyspace):
     cluster = sharded()
@@ -335,6 +338,7 @@ def test_a_change_of_a_bucket_ends_while_it_waits_for_other_members(replicas, si
     assert isinstance(error, NotExecuted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos", "pbft"])
 def test_a_put_that_timed_out_behind_a_cut_does_not_replace_a_newer_one(engine):
     cluster = Cluster(engine)

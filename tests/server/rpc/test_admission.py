@@ -252,7 +252,7 @@ def test_a_flood_of_refused_requests_leaves_half_of_a_cap(world, input_share):
     assert 3 <= successes(calls[100:]) <= 6
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(("burst", "load", "may_fail"), [(50, 0.4, 0), (50, 0.9, 0), (90, 0.6, 170)])
 def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, burst, load, may_fail):
     """`may_fail`: the first calls, during and soon after a burst that is too long for its timeout."""
@@ -319,7 +319,7 @@ def test_lists_without_a_deadline_succeed_beside_an_impatient_poller(world):
     assert successes(calls) == len(calls)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["window", "cap", "backlog"])
 def test_a_write_without_a_deadline_waits_for_any_time(world, cause, monkeypatch):
     monkeypatch.setattr(world.member, "request_timeout", SECOND // 2)

@@ -45,6 +45,7 @@ def ports(request, tmp_path):
         yield [Connection(each, 2381) for each in (holder, member, spare)]
 
 
+@pytest.mark.slow
 def test_the_fence_of_a_switch_ends_reads_of_the_present_but_no_watch(ports):
     first, watching, _ = ports
     revision = first.ask(PUT, key=b"a", value=b"old").header.revision
@@ -83,6 +84,7 @@ def test_only_the_alarm_of_a_switch_ends_reads(tmp_path):
         assert port.ask(RANGE, key=b"a").kvs[0].value == b"old"
 
 
+@pytest.mark.slow
 def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(ports):
     first, watching, idle = ports
 

@@ -93,6 +93,7 @@ def session(server: Process) -> list[str]:
     return [" ".join(" ".join(sorted(re.split(r'[,\n"]+', text))).split()) for text in texts]
 
 
+@pytest.mark.slow
 def test_etcdctl_prints_the_same(ours: Process, theirs: Process) -> None:
     told, expected = session(ours), session(theirs)
     for mine, his in zip(told, expected, strict=True):
@@ -220,6 +221,7 @@ def three(tmp_path: Path) -> Iterator[Grown]:
         yield grown
 
 
+@pytest.mark.slow
 def test_etcdctl_adds_members_moves_the_leader_and_removes_them(three: Grown) -> None:
     three.etcdctl("put", "before", "1")
     four = three.node("n4")

@@ -88,6 +88,7 @@ KINDS = [
 everywhere = pytest.mark.parametrize(("engine", "keyspace"), KINDS)
 
 
+@pytest.mark.slow
 @everywhere
 def test_a_watch_from_now_gets_no_earlier_put(engine, keyspace):
     setup, wrong = Setup(engine, keyspace), 0
@@ -103,6 +104,7 @@ def test_a_watch_from_now_gets_no_earlier_put(engine, keyspace):
     assert wrong == 0
 
 
+@pytest.mark.slow
 @everywhere
 def test_a_watch_from_a_revision_that_was_just_compacted_is_refused(engine, keyspace):
     setup, wrong = Setup(engine, keyspace), 0
@@ -116,6 +118,7 @@ def test_a_watch_from_a_revision_that_was_just_compacted_is_refused(engine, keys
     assert wrong == 0
 
 
+@pytest.mark.slow
 @everywhere
 def test_a_watch_gets_a_put_that_follows_on_its_connection_before_it_is_created(engine, keyspace):
     setup = Setup(engine, keyspace)
@@ -130,6 +133,7 @@ def test_a_watch_gets_a_put_that_follows_on_its_connection_before_it_is_created(
             assert revisions(stream) == [etcd.PutResponse.FromString(outcomes[0].body).header.revision]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos", "pbft"])
 def test_a_watch_at_the_leader_gets_no_earlier_put_of_a_follower(engine):
     setup = Setup(engine, "default")
@@ -164,6 +168,7 @@ def cut_off(keyspace):
     return setup.ports[number], revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["default", "sharded"])
 @pytest.mark.parametrize("resumes", [False, True])
 @pytest.mark.parametrize(("count", "one_by_one"), [(10_000, False), (100, True)])
@@ -196,6 +201,7 @@ def test_a_data_node_that_is_cut_off_creates_its_watches_within_a_heartbeat():
     assert time_for_watches(port, 0, 20, True, stream) < HEARTBEAT + 2 * PROMPT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keyspace", ["default", "sharded"])
 def test_watches_that_resume_one_by_one_at_a_far_follower_need_no_round_trip_each(keyspace):
     setup = Setup("raft", keyspace)

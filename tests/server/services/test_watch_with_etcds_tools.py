@@ -176,6 +176,7 @@ def test_aetcd_watches_get_the_same_events(ours, theirs):
     assert len(found) == 5
 
 
+@pytest.mark.slow
 def test_etcd3gw_watches_get_the_same_events(ours, theirs):
     def session(server: Process) -> list[dict[str, Any]]:
         client = etcd3gw.Etcd3Client(port=server.client)

@@ -201,7 +201,7 @@ def test_our_own_commands_work(ours, capsys):
     assert "key is not provided" in capsys.readouterr().err
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_writes_survive_a_kill_and_a_stop(tmp_path):
     server = Process(OURS, tmp_path)
     with Client([server.endpoint]) as client:

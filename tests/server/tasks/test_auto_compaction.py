@@ -84,7 +84,7 @@ def test_the_given_number_of_revisions_is_kept() -> None:
     assert scene.status.compact_revision == scene.status.revision - 7
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_the_removal_pauses_while_clients_write() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(5000)

@@ -80,6 +80,7 @@ def test_a_data_node_checks_its_replicas_before_it_serves():
     assert serving == [SPARE, 4] and failed(cluster) == [5]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("groups", "alarm"), [(((4, 5), (4, 5)), 0), (((5,), HOLDERS), 5)])
 def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, alarm):
     cluster = Placed(groups)
@@ -112,6 +113,7 @@ def reporting(cluster):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("wrong", "absent"), [(5, 6), (4, 6), (6, 4)])
 def test_a_difference_is_reported_until_an_absent_replica_decides_it(wrong, absent):
     cluster = Placed()
@@ -136,6 +138,7 @@ def test_two_members_report_their_difference_while_the_third_is_down():
     assert not alarms(cluster) and not failed(cluster)
 
 
+@pytest.mark.slow
 def test_no_table_is_given_up_with_durable_hints():
     cluster = with_bucket(Placed(members=3))
     change_value(cluster, 5)
@@ -157,6 +160,7 @@ def with_a_copy_of_node_4(before=lambda cluster: None):
     return cluster
 
 
+@pytest.mark.slow
 def test_a_wrong_replica_and_its_copy_do_not_outvote_the_right_one():
     cluster = with_a_copy_of_node_4(lambda cluster: change_value(cluster, 4))
     cluster.restart(SPARE)
@@ -164,6 +168,7 @@ def test_a_wrong_replica_and_its_copy_do_not_outvote_the_right_one():
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [0] and not failed(cluster)
 
 
+@pytest.mark.slow
 def test_a_copy_counts_once_it_has_agreed_with_all_replicas():
     cluster = with_a_copy_of_node_4()
     start_checks(cluster)

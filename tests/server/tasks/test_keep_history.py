@@ -97,6 +97,7 @@ def test_an_idle_cluster_keeps_a_day_although_it_restarts_more_often(cluster, si
     assert client.get("key").value == b"new"
 
 
+@pytest.mark.slow
 def test_history_ages_although_leaders_fail_more_often_than_the_period(cluster):
     cluster.found(3, KEEP)
     old = overwrite(client := cluster.client())
@@ -111,6 +112,7 @@ def test_history_ages_although_leaders_fail_more_often_than_the_period(cluster):
     assert time.monotonic() - began >= PERIOD
 
 
+@pytest.mark.slow
 def test_a_data_node_follows_the_members_and_then_writes_nothing(cluster):
     [member] = cluster.found(1, KEEP)
     node = cluster.join()
@@ -149,6 +151,7 @@ def test_no_wall_clock_counts_while_the_members_disagree(cluster):
     assert has(client, old)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("size", "flags", "stays"), [(3, [], False), (3, ["--auto-compaction-retention=0"], True), (4, [], True)]
 )
@@ -287,7 +290,7 @@ def test_history_stays_on_a_full_disk_if_it_is_less_than_the_missing_room(cluste
     assert has(cluster.client(), first) and "short_history" not in kinds_of_findings(cluster)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_history_goes_before_puts_are_refused_while_another_program_takes_the_disk(cluster):
     write_history(cluster, 1, 4, "--keep-history=24h")
     client, [member] = cluster.client(), cluster.nodes
@@ -308,7 +311,7 @@ def test_a_small_history_stays_while_another_program_fills_the_disk_in_steps(clu
     assert has(cluster.client(), first)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_full_disk_costs_only_the_oldest_history_and_doctor_says_so_while_it_is_missed(cluster):
     revisions = write_history(cluster, 1, 4, "--keep-history=60s")
     client, [member] = cluster.client(), cluster.nodes
@@ -348,6 +351,7 @@ def test_a_full_quota_has_room_again_soon_after_a_deletion(cluster):
     until(lambda: client.put("key", bytes(50_000)), 30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("keyspace", "keys", "is_advised"), [("", 1, True), ("orders", 1, True), ("", 3, False)])
 def test_doctor_advises_it_where_old_history_outweighs_the_values(cluster, keyspace, keys, is_advised):
     def findings():

@@ -26,6 +26,7 @@ def test_few_times_are_kept_and_none_is_early_or_much_too_late():
     assert all(0 <= restarted.time_of(each) / SECOND - each <= (last - each) / PRECISION for each in range(last))
 
 
+@pytest.mark.slow
 def test_a_restart_of_all_members_does_not_begin_a_ttl_again():
     world = World(1, consensus=PBFT, nodes=4, clients=1, calls=1, faults=[])
     member = world.members[1]

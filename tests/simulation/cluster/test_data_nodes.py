@@ -22,6 +22,7 @@ pytestmark = pytest.mark.medium
 FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_data_nodes_follow_the_catalog_under_faults(engine):
     kinds = [faults.Duplicates, faults.Delays, link_faults.Replays, faults.CrashesInside, data_loss.RottenTables]

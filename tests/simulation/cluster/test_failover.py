@@ -29,6 +29,7 @@ def start(engine, **options):
     return world
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_all_groups_of_a_dead_node_have_new_leaders_within_150_ms(engine, nodes):
     world = start(engine, nodes=nodes, faults=[ClosedPorts], workload="sharded")
@@ -42,6 +43,7 @@ def test_all_groups_of_a_dead_node_have_new_leaders_within_150_ms(engine, nodes)
     assert world.run_until(lambda: all(group.leader in groups for group in left), 150 * MILLISECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", CONNECTION_FAULTS[1:])
 def test_a_fault_of_connections_causes_no_needless_election(engine, fault):
     world = start(engine, nodes=3, faults=[])
@@ -58,6 +60,7 @@ def test_the_replacement_of_a_living_leader_is_counted(engine):
     assert world.run_until(lambda: world.counts[NEEDLESS] == 1, 5 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST_SEED_WITH_CONNECTION_FAULTS, FIRST_SEED_WITH_CONNECTION_FAULTS + share(3)))
 @pytest.mark.parametrize("faults", [None, [*CONNECTION_FAULTS, Crashes, LongAbsences]], ids=["drawn", "crashes"])
 def test_failovers_keep_all_guarantees(engine, seed, faults):

@@ -12,7 +12,7 @@ from ostraka.simulation.cluster.world import World
 
 SETTINGS = Settings(heartbeat=300 * MILLISECOND)
 pytestmark = [
-    pytest.mark.medium,
+    pytest.mark.slow,
     pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name),
     pytest.mark.parametrize("nodes", [3, 5]),
 ]

@@ -11,7 +11,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.storage.table.memory_store import MemoryStore
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 def test_members_start_with_an_index_and_outdated_rows_after_crashes(monkeypatch: pytest.MonkeyPatch) -> None:

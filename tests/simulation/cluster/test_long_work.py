@@ -16,7 +16,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
 from tests.seeds import until_enough
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 WORK_START = 1500 * MILLISECOND

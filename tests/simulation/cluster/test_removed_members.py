@@ -67,6 +67,7 @@ def removal(request):
     return Removal(request.param)
 
 
+@pytest.mark.slow
 def test_a_removed_member_hands_over_although_all_other_voters_are_sick(removal):
     removal.keep_sick(removal.others)
     removal.remove()
@@ -83,6 +84,7 @@ def test_a_removed_leader_of_the_default_group_hands_over_too(removal):
     removal.await_end()
 
 
+@pytest.mark.slow
 def test_a_member_that_was_only_cut_off_gets_its_group_back(removal):
     world = removal.world
     removal.deaf.add(removal.node)
@@ -99,6 +101,7 @@ def test_a_member_keeps_its_group_while_the_default_group_has_no_leader(removal)
     assert not removal.member.group.leader and removal.member.host.groups[GROUP].engine.settings.priority
 
 
+@pytest.mark.slow
 def test_the_simulator_waits_for_the_end_of_a_removed_member_that_is_down(removal):
     world = removal.world
     removal.keep_sick(removal.others)

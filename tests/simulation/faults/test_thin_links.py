@@ -51,6 +51,7 @@ def test_new_entries_cross_thin_links_once(consensus):
     world.judge_catching_up(seconds=1, most_bytes=2.5 * MB)
 
 
+@pytest.mark.slow
 @all_engines
 def test_a_burst_of_new_entries_leaves_room_for_heartbeats(consensus):
     world = ThinLinks(consensus)
@@ -62,6 +63,7 @@ def test_a_burst_of_new_entries_leaves_room_for_heartbeats(consensus):
     assert max(queues) < 1.5 * SECOND
 
 
+@pytest.mark.slow
 @all_engines
 def test_a_follower_that_gets_new_entries_slowly_gets_them_once(consensus):
     world = ThinLinks(consensus)
@@ -70,6 +72,7 @@ def test_a_follower_that_gets_new_entries_slowly_gets_them_once(consensus):
     world.judge_catching_up(seconds=3.5, most_bytes=3.5 * MB)
 
 
+@pytest.mark.slow
 @all_engines
 def test_a_snapshot_fills_a_long_and_fast_link(consensus):
     world = ThinLinks(consensus, keeps_log=False)

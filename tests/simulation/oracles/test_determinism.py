@@ -29,6 +29,7 @@ def digest_of(seed: int) -> str:
     return str(digest)
 
 
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_earlier_runs() -> None:
     first = digest_of(3)
     assert digest_of(4) != first

@@ -67,7 +67,7 @@ def test_a_member_that_refuses_what_it_has_executed_is_found(workload, monkeypat
         World(0, workload=workload, nodes=1, faults=[]).run()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instead", "reason"),
     [(Conflict, "but ended in Conflict"), (NotExecuted, "once too often|but ended in NotExecuted")],

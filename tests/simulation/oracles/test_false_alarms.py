@@ -108,6 +108,7 @@ def test_the_events_of_successful_operations_are_no_endless_loop(monkeypatch):
     assert world.run_until(lambda: world.events > 15_000, 9 * SECOND)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0, MILLISECOND // 1000])
 def test_an_endless_loop_is_found_beside_the_load(pause):
     world = World(1, nodes=1, workload="counter", faults=[])

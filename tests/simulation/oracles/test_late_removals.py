@@ -11,7 +11,7 @@ from ostraka.node.links import Links
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.registers import Registers
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 LATE = "a delay: a member was removed after the faults"
 

@@ -13,6 +13,7 @@ from ostraka.simulation.trace import Answered, Called, Event, LogChanged, LogEnt
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_the_trace_has_the_logs_and_the_effects_of_calls(engine: str) -> None:
     events: list[Event] = []

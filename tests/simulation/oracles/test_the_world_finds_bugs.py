@@ -196,6 +196,7 @@ MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {
 CASES = with_long_searches(MUTANTS, commits_uncompared_entries, votes_before_log_recovery)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", CASES, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)
@@ -208,6 +209,7 @@ def test_a_missing_sync_of_the_second_copy_is_found(point: str, monkeypatch: Pat
     first_failure(10, ROT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "point", [point for point in SYNC_POINTS if not point.startswith("wal.recovery") and point != "identity.name"]
 )

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.medium
 FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workload", PROGRAMS, ids=lambda each: each.__name__)
 def test_a_recipe_survives_partitions_and_pauses(workload):
     world = World(1, workload=workload, nodes=3, faults=FAULTS)

@@ -17,7 +17,7 @@ from tests.seeds import until_seen
 
 from .transaction_programs import Indexing, Inserting, Paying, Updating
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 FAULTS = [PlannedFault(fault, 1) for fault in (Partitions, Pauses, Crashes, DelayedRequests)]
@@ -39,7 +39,6 @@ def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome(eng
     assert len(world.workload.refused) >= 3 and not world.workload.pairs(b"paid/")
 
 
-@pytest.mark.slow
 def test_indexes_and_rows_agree(monkeypatch):
     monkeypatch.setattr(indexes, "STEP_ROWS", 2)
     world = World(1, workload=Indexing, nodes=3, faults=FAULTS)
@@ -47,7 +46,6 @@ def test_indexes_and_rows_agree(monkeypatch):
     assert {f"an index that is {state}" for state in ("building", "ready", "dropping")} <= world.counts.keys()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engine, nodes):
     monkeypatch.setattr(indexes, "STEP_ROWS", 2)
@@ -59,7 +57,6 @@ def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engin
     assert all(counts[each] for each in wanted)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_each_write_of_a_row_is_executed_once(engine, nodes):
     world = World(1, workload=Updating, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)

@@ -23,6 +23,7 @@ def calls_of(pattern):
     return workload.calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["fence", "price", "six keys", "range"])
 def test_a_writer_gets_its_turn_beside_many_callers(pattern):
     calls = calls_of(pattern)
@@ -35,6 +36,7 @@ def test_three_nodes_commit_equal_shares_of_the_puts_of_one_key():
     assert len(counts) == 3 and min(counts.values()) > max(20, 0.75 * max(counts.values())), counts
 
 
+@pytest.mark.slow
 def test_the_judge_finds_a_starving_caller(monkeypatch):
     monkeypatch.setattr(WaitQueue, "refusal", lambda *_: None)
     with pytest.raises(SeedFailed, match="turns take"):

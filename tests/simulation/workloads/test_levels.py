@@ -16,7 +16,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.simulation.cluster.world import World
 from tests.seeds import until_seen
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300"))

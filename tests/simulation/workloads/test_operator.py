@@ -32,6 +32,7 @@ def test_a_mishap_causes_no_wrong_answer_and_no_deletion(fault, engine, members)
     assert world.faults[0].occurrences and world.counts["a judged read"]
 
 
+@pytest.mark.slow
 def test_a_clone_of_the_only_member_stops_although_its_catalog_is_older():
     world = World(2700222, data_nodes=1, workload="operator")
     world.run()

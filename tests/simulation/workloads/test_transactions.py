@@ -20,7 +20,7 @@ from ostraka.simulation.faults.faults import Fault, Partitions
 from tests.seeds import until_seen, with_long_searches
 from tests.simulation.mutations import executes_a_retry_again, reads_without_a_quorum, rewrite
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 3
@@ -43,7 +43,6 @@ Patch = pytest.MonkeyPatch
 Kinds = tuple[type[Fault], ...] | None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_transactions_equal_the_reference_model(first: int, record_property: Callable[[str, object], None]) -> None:
     """Run the workload `Transactions` with many seeds. Enough notable events must happen."""

@@ -55,6 +55,7 @@ def add_member(cluster):
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["placed", "on every member"])
 def test_a_keyspace_survives_the_next_loss_as_soon_as_the_new_member_is_ready(kind):
     cluster = InspectedCluster()
@@ -77,6 +78,7 @@ def test_a_keyspace_survives_the_next_loss_as_soon_as_the_new_member_is_ready(ki
     assert cluster.get(4, b"key") == b"kept"
 
 
+@pytest.mark.slow
 def test_a_new_node_waits_for_a_repair_elsewhere_and_a_serving_one_does_not():
     cluster = InspectedCluster()
     group = place(cluster, 1, 2, 3)
@@ -92,6 +94,7 @@ def test_a_new_node_waits_for_a_repair_elsewhere_and_a_serving_one_does_not():
     await_ready(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("available", [False, True])
 def test_a_new_node_is_ready_only_with_its_part_of_a_bucket(available):
     cluster = InspectedCluster()
@@ -107,6 +110,7 @@ def test_a_new_node_is_ready_only_with_its_part_of_a_bucket(available):
     assert node.buckets.driver.replica.has_handed_over()
 
 
+@pytest.mark.slow
 def test_a_further_process_waits_for_the_bucket_of_the_server_whose_port_it_shares():
     cluster = InspectedCluster()
     create_bucket(cluster)
@@ -132,6 +136,7 @@ def test_an_owner_that_has_lost_rows_fetches_them_first():
     await_ready(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["complete", "too few machines", "a stuck handover", "a lost keyspace", "draining"])
 def test_all_running_nodes_get_ready_after_a_full_restart(state):
     cluster = InspectedCluster()

@@ -130,6 +130,7 @@ def test_a_node_is_ready_once_all_its_replicas_have_caught_up():
     assert "reaches no other node" in unready(cluster, SPARE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_a_follower_without_a_link_to_its_leader_uses_the_other_replicas(engine):
     cluster = Placed(consensus=engine)
@@ -148,6 +149,7 @@ def test_a_follower_without_a_link_to_its_leader_uses_the_other_replicas(engine)
     assert port.member.keyspaces.get("orders").has_all_replicas
 
 
+@pytest.mark.slow
 def test_the_port_of_a_keyspace_describes_that_keyspace(monkeypatch):
     monkeypatch.setattr("ostraka.server.assembly.node.publish_keyspace_urls", lambda *_: None)
     cluster = Placed(spares=(SPARE,), members=3)

@@ -128,6 +128,7 @@ def test_lists_that_reach_a_group_without_a_quorum_delay_no_others():
     assert program.longest_wait(listing, ("orders",)) < PROMPT
 
 
+@pytest.mark.slow
 def test_writes_to_a_failing_group_are_refused_when_they_fill_their_memory(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_SET_ASIDE_BYTES", 1 << 20)
     program = Program()
@@ -138,6 +139,7 @@ def test_writes_to_a_failing_group_are_refused_when_they_fill_their_memory(monke
     assert len([each for each in calls if each and "nothing was done: writes that wait" in repr(each)]) > 80
 
 
+@pytest.mark.slow
 def test_a_group_that_becomes_slow_keeps_the_window_that_its_writes_had():
     program = Program()
     for _ in range(3):

@@ -231,6 +231,7 @@ def test_a_list_continues_in_an_installed_snapshot():
         assert pairs_of(port, stream) == sorted(cluster.written.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [SHARDED, REMOTE])
 def test_a_list_follows_a_moved_replica(kind, monkeypatch):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
@@ -260,6 +261,7 @@ def test_a_cancelled_list_starts_no_further_loads(kind):
         assert pairs_of(port, begin_list(port)) == sorted(cluster.written.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_member_stops_during_a_load(kind):
     cluster = ColdCluster(kind)

@@ -20,7 +20,7 @@ from tests.server.ports import RANGE, TEST_TIMEOUT, a_port
 from tests.virtual.inside import KEYSPACE_PORT, InspectedCluster, close_clusters  # noqa: F401
 from tests.virtual.system import network
 
-pytestmark = pytest.mark.medium
+pytestmark = pytest.mark.slow
 
 KEYS = 350  # The reply exceeds `allocator.MAX_UNUSED_BYTES`.
 VALUE_BYTES = 100_000

@@ -128,6 +128,7 @@ class Compared:
 CHANGES = [Compared.put, Compared.put, Compared.append, Compared.delete, Compared.txn]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(share(10)))
 def test_each_reply_has_the_number_of_keys_at_its_revision(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_counts, "BLOCK_KEYS", 4)

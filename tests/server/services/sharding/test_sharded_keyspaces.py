@@ -104,7 +104,7 @@ def without_term(answer):
     return "\n".join(lines)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_random_requests_get_the_same_answers_as_in_the_default_keyspace(world, seed, monkeypatch):
     monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1 + seed)  # Large ranges are read in parts.

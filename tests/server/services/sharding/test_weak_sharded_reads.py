@@ -49,6 +49,7 @@ def test_an_idle_node_without_a_majority_shows_its_newest_state():
     assert weak_reads(Port(cluster, READER)) == {(3, b"100", b"100")}
 
 
+@pytest.mark.slow
 def test_a_node_without_replicas_needs_only_one_that_has_what_the_node_has_seen():
     cluster = Placed(spares=(SPARE,))
     port = Port(cluster, SPARE)
@@ -88,6 +89,7 @@ def test_a_progress_answer_is_not_older_than_a_put_at_the_same_node():
         assert stream.heard[-1].header.revision == revision
 
 
+@pytest.mark.slow
 def test_a_cache_that_asks_for_progress_every_100_ms_is_answered_at_a_distant_node():
     """Kubernetes' API server asks so while a read waits for its cache, and gives up after 3 s."""
     cluster = Placed(spares=(SPARE,))

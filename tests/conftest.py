@@ -32,6 +32,7 @@ from ostraka.harness.cluster import Cluster
 from ostraka.testing import plugin
 from tests import preloaded
 from tests.global_state import keep_global_state
+from tests.mutants import catalogue
 from tests.seeds import IS_SOAK
 from tests.strict_renames import make_renames_strict
 from tests.virtual_by_default import (  # noqa: F401 - pytest finds these fixtures and hooks here.
@@ -141,7 +142,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--except-listed", metavar="FILE", help="leave out the tests in a file of --list-passed")
 
 
+@pytest.hookimpl(tryfirst=True)  # Before pytest selects by markers.
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if "mutant" in config.option.markexpr:
+        named = {mutant.tests[0] for mutant in catalogue.load(*catalogue.CATALOGUES)}
+        for item in items:
+            if item.nodeid.partition("[")[0] in named:
+                item.add_marker("mutant")
     if file := config.getoption("except_listed", None):
         listed = set(Path(file).read_text().splitlines())
         items[:] = [item for item in items if item.nodeid not in listed]

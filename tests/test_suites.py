@@ -11,6 +11,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests import versions
+from tests.mutants.catalogue import CATALOGUES, load
 
 pytestmark = pytest.mark.medium
 
@@ -39,6 +40,14 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, summary):
     variables = {**os.environ, "CI": ci, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
     assert summary in done.stdout, done.stdout + done.stderr
+
+
+def test_the_marker_mutant_selects_the_tests_that_mutants_name_first():
+    file = "tests/node/test_lineages.py"
+    named = {mutant.tests[0] for mutant in load(*CATALOGUES) if mutant.tests[0].startswith(file)}
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-m", "mutant", file]
+    printed = subprocess.check_output(command, cwd=ROOT, env={**os.environ, "PYTEST_ADDOPTS": "-v"}, text=True)
+    assert named and set(re.findall(r"<Function (\w+)", printed)) == {test.partition("::")[2] for test in named}
 
 
 LEAKS = """

@@ -4,7 +4,6 @@ on:
   push:
     branches: [main]
   pull_request:
-  workflow_call:
 
 permissions:
   contents: read
@@ -14,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test, check, test-medium, test-slow, test-compiled, test-lowest, test-sqlite]
+        target: [test, check, test-medium, test-compiled]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
@@ -29,8 +28,4 @@ jobs:
         with:
           fetch-depth: 0  # The tests read earlier releases from the history.
           persist-credentials: false
-      - if: matrix.target == 'test-sqlite'
-        uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
       - run: .ci/run ${{ matrix.target }}

@@ -17,7 +17,7 @@ jobs:
 
   test:
     needs: tag
-    uses: ./.github/workflows/ci.yaml
+    uses: ./.github/workflows/nightly.yaml
 
   wheels:
     needs: test

@@ -12,7 +12,7 @@ import yaml
 from benchmarks.harness import driver
 
 from ostraka import __version__
-from tests.soak.parts import PARTS
+from tests.soak.parts import PARTS, RELEASE_CHECK
 
 pytestmark = pytest.mark.medium
 
@@ -104,6 +104,20 @@ def test_the_workflow_has_a_job_for_each_target_of_the_ci_script():
     [targets] = re.findall(r"^targets=\((.*)\)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     assert job["strategy"]["matrix"]["target"] == targets.split()
     assert job["steps"][-1] == {"run": ".ci/run ${{ matrix.target }}"}
+
+
+def selected_tests(*targets):
+    """The commands by which these targets of the Makefile run pytest."""
+    printed = subprocess.check_output([MAKE, "--dry-run", *targets], cwd=ROOT, text=True)
+    return {line for line in printed.splitlines() if "bin/pytest" in line}
+
+
+def test_the_nightly_run_and_the_release_check_have_all_tests_of_the_ci_script_and_more():
+    [targets] = re.findall(r"^targets=\((.*)\)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    assert selected_tests("test-all") == selected_tests(*targets.split(), "test-slow", "test-lowest", "test-sqlite")
+    job = yaml.safe_load((ROOT / ".github/workflows/nightly.yaml").read_text())["jobs"]["test"]
+    assert job["steps"][-1] == {"run": ".ci/run test-all"}
+    assert "make test-all" in RELEASE_CHECK.values()
 
 
 def test_the_scheduled_workflow_names_only_existing_targets_and_parts():

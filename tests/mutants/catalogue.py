@@ -8,7 +8,7 @@ They stand in the `.toml` files here, each under the name of the slip.
     file         the module, below src/ostraka
     old, new     the text to replace, which must be there once, and what takes its place
     also         further replacements, each as [file, old, new], if several safeguards cover for each other
-    tests        all of these must fail: tests by their pytest ids, scenes by their files
+    tests        all of these must fail: tests by their pytest ids, scenes by their files; CI runs the first in any tier
     seeds        the simulator must fail too, on one of so many seeds from 0; without it, it need not
     faults       under which, as `ostraka simulate` names them, if not those that each seed draws
     workload     the simulator's workload, if not the usual one of the catalogue

@@ -58,7 +58,7 @@ def test_a_keyspace_is_created_used_and_shown(run: Run) -> None:
     assert run("keyspace", "split", "orders", "t") == (0, "a range begins with t now\n")
     assert run("keyspace", "merge", "orders", "t") == (0, "no range begins with t any more\n")
     assert run("keyspace", "move", "orders", "p", "3")[0] == 0
-    code, shown = run("keyspace", "create", "orders", "--sharded")
+    code, shown = run("keyspace", "create", "orders", "--sharded", "--replicas", "2")
     assert code == 1 and "exists already" in shown and "nothing was done" in shown
 
 
@@ -220,7 +220,7 @@ def test_a_keyspace_is_deleted_with_its_keys_and_watches(run: Run, capsys: pytes
     assert usage.value.code == 2 and "add --yes to do it" in capsys.readouterr().err
     assert run("keyspace", "delete", "obsolete", "--yes") == (0, "keyspace obsolete is deleted\n")
     code, shown = run("keyspace", "delete", "obsolete", "--yes")
-    assert code == 1 and "there is no sharded keyspace 'obsolete'" in shown
+    assert (code, shown) == (0, "there is no sharded keyspace 'obsolete'; nothing was changed\n")
     assert run("keyspace", "create", "obsolete", "--sharded")[0] == 0
     assert run("get", "a", "--keyspace", "obsolete") == (0, "")
 
@@ -262,7 +262,8 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
         assert (code, result) == (0, f"2 keys are restored to the keyspace {name}\n")
         assert warning.startswith("a snapshot has no settings") if name == "unused" else not warning
         assert json.loads(run("get", "--keyspace", name, "z", "-o", "json")[1])["kvs"][0]["mod_revision"] == revision
-        assert run("put", "--keyspace", name, "open", "")[0] == 0 and run("keyspace", "restore", name, file)[0] == 1
+        assert run("put", "--keyspace", name, "open", "")[0] == 0
+        assert "nothing was changed" in run("keyspace", "restore", name, file)[1]
     assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "data"), "--bump-revision", "0"]) == 0
     found = summary(open_backup(tmp_path / "backup"))
     assert found.total_key == 2

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from ostraka.cli.connection import (
     KEY_OPTIONS,
@@ -33,7 +33,7 @@ from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPO
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
 from ostraka.connecting import note_address
-from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused, TlsError, Unavailable
+from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.model.printed_ids import SIGNED_IDS, read_id
@@ -50,8 +50,20 @@ Table = tuple[Sequence[str], Callable[[Any], list[Sequence[object]]]]
 """The column names of a table, and the function that makes its rows from a reply."""
 
 
+class Goal(NamedTuple):
+    """The state that a command should reach. A refused command succeeds if the cluster is in that state already."""
+
+    text: str  # The state in words.
+    reply_if_reached: Callable[[Client, OstrakaError], Any]  # Gets the refusal. Returns a reply to print, or None.
+
+
 def send_request(
-    options: argparse.Namespace, path: str, request: Any, plain: Callable[[Any], Sequence[Cell]], table: Table
+    options: argparse.Namespace,
+    path: str,
+    request: Any,
+    plain: Callable[[Any], Sequence[Cell]],
+    table: Table,
+    goal: Goal | None = None,
 ) -> int:
     """Make a call, and print the reply in the chosen format. Returns the exit code.
 
@@ -62,11 +74,26 @@ def send_request(
     metadata = () if level is None else tuple(level.metadata())
     try:
         with open_client(options) as client:
-            reply = call_when_ready(client, path, request, options.timeout, metadata)
+            try:
+                reply = call_when_ready(client, path, request, options.timeout, metadata)
+            except NotExecuted as refusal:
+                if goal is None or (reply := _reply_if_reached(goal, client, refusal)) is None:
+                    raise
+                print_reply(options, reply, lambda reply: [f"{goal.text}; nothing was changed"], table)
+                return DONE
     except OstrakaError as error:
         return print_error(error)
     print_reply(options, reply, plain, table)
     return DONE
+
+
+def _reply_if_reached(goal: Goal, client: Client, refusal: NotExecuted) -> Any:
+    if isinstance(refusal, Unavailable):  # Further calls would only wait again.
+        return None
+    try:
+        return goal.reply_if_reached(client, refusal)
+    except OstrakaError:  # The first error is the one that explains the command's failure.
+        return None
 
 
 def call_when_ready(client: Client, path: str, request: Any, timeout: float, metadata: Metadata = ()) -> Any:

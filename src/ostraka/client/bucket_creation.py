@@ -33,7 +33,7 @@ async def create_if_missing(calls: Calls, ttl: Seconds | None, timeout: Seconds 
         except (Refused, OutcomeUnknown):  # Another program, or an earlier attempt, may have created it.
             if (bucket := await _find(calls, request.name, timeout)) is None:
                 raise
-    if differences := _differences(bucket, request):
+    if differences := differing_settings(bucket, request):
         raise AlreadyExists(
             f"the bucket {bucket.name!r} exists with {'; '.join(differences)}; nothing was done: give its settings, "
             "change them with `ostraka bucket update`, or choose another name"
@@ -45,7 +45,7 @@ async def _find(calls: Calls, name: str, timeout: Seconds | None) -> Any:
     return next((bucket for bucket in listing.buckets if bucket.name == name), None)
 
 
-def _differences(bucket: Any, request: Any) -> list[str]:
+def differing_settings(bucket: Any, request: Any) -> list[str]:
     """The settings in which a `Bucket` differs from the one that this request would create."""
     majority = bucket.replicas // 2 + 1
     write = request.write or majority

@@ -66,6 +66,7 @@ class Backup:
         self._last = self  # The backup after which its restore continues. A choice passes over incomplete ones.
         self._contents: Contents | None = None
         self._files: Final[dict[int, LocalFiles]] = {}  # By thread: several may restore this backup at once.
+        self._is_outdated = False  # True if it was chosen over newer backups only because its restore has begun.
         self._warning = ""  # Names the newer backups that its choice has passed over.
         # A cluster remembers this number. Earlier releases take the first digits. They also load deleted keys, so their
         # restores can't be continued.
@@ -262,6 +263,7 @@ class Catalog:
         names = next((branch.manifests for branch in branches if begun._file in branch.manifests), [begun._file])
         own = [by_file[name] for name in names]
         begun._last = _continued_after(begun, own)
+        begun._is_outdated = _ended_by(before, fitting)[-1] is not begun
         if (newest := _ended_by(before, own)[-1]) is not begun:
             reporter.warn(f"this cluster has begun with {begun._file}; {newest.path} is newer, but needs a new cluster")
         return begun

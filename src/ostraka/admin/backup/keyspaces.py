@@ -28,7 +28,7 @@ from ostraka.backup.etcd_file.contents import (
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.client import Client, Transaction
 from ostraka.client.access import another_client, calls_of, wait_for
-from ostraka.database.mirror.actions import ClaimSharded, FailOver, Load, Loaded, MarkTtlLeases, Phase
+from ostraka.database.mirror.actions import OPEN, ClaimSharded, FailOver, Load, Loaded, MarkTtlLeases, Phase
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.snapshots import BATCH_CHANGES, batches, send_leases
@@ -75,6 +75,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     """Restore a snapshot of any keyspace, or of etcd, as a new sharded keyspace. Returns the number of its keys.
 
     An existing keyspace must be empty, and gives the keys new revisions, unless it was created as a mirror.
+    If the keyspace was restored from this snapshot before, it only warns.
     Raises OutcomeUnknown if a part was written; OstrakaError, OSError.
     """
     snapshot, closed = open_backup(Path(file)), ClosedKeyspace(client, name)
@@ -82,6 +83,10 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     source, revision = totals.hash, max(totals.revision, 1)
     if not _is_closed_for(client, closed.target, source, reporter):
         with another_client(client, keyspace=name) as inner:
+            status = closed.target.status
+            if status.phase in OPEN and status.source == source and inner.range(prefix="", limit=1).kvs:
+                reporter.warn("this snapshot was restored earlier, so nothing was changed, and later writes stay")
+                return totals.total_key
             return _fill_open_keyspace(inner, name, snapshot, revision)
     advance = reporter.progress("wrote", totals.total_key, "keys")
     try:

@@ -51,6 +51,10 @@ from ostraka.transport.certificates.revoked_keys import read_revoked
 CONFIRM_INTERVAL: Final = 1.0  # Seconds between two checks that no other restore has taken over.
 TAKEOVER_PAUSE = 6.0  # Seconds in which an earlier restore notices its end, and its last requests time out.
 
+_ALREADY_RESTORED: Final = (
+    "this backup was restored earlier, so nothing was changed, and later writes stay: to undo them, start a new cluster"
+)
+
 
 def restore_backup(
     client: Client, backup: Backup | str | Path, *, incomplete: bool = False, reporter: Reporter = LOG
@@ -58,6 +62,7 @@ def restore_backup(
     """Verify a backup, and restore it into the client's cluster, which must be new. It needs the role root.
 
     `backup`: also a location, for `Catalog.choose`. `incomplete`: accept `Backup.missing` parts.
+    If the cluster was restored from this backup before, it only warns.
     Raises OutcomeUnknown if it is interrupted: call it again. After other errors, the cluster is unchanged.
     """
 
@@ -89,11 +94,14 @@ def choose_and_restore(
                 backup.verify(incomplete=incomplete, reporter=reporter)
                 bootstrap(own)
                 restore = Restore(own, backup, reporter)
-                begun = wait_for(own, Target(calls_of(own)).read_status()).source
-                if begun in (source, backup._source):
+                status = wait_for(own, Target(calls_of(own)).read_status())
+                if status.phase in OPEN and status.source == backup._source and not backup._is_outdated:
+                    reporter.warn(_ALREADY_RESTORED)
+                    return backup
+                if status.source in (source, backup._source):
                     restore.run()
                     return backup
-            source = begun  # The cluster has not answered at first, perhaps since it was restarting.
+            source = status.source  # The cluster has not answered at first, perhaps since it was restarting.
 
 
 class Restore:

@@ -26,6 +26,8 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
     contents = survey(storage)
     backups = of_series(series.lower(), contents.manifests)
     if not backups:
+        if delete and series and contents.manifests:  # A deletion leaves other backups, unlike a wrong location.
+            return 0
         raise Refused(f"{location} has no backup of the series {series!r}: see `ostraka backup list`; nothing was done")
     others = [backup for name, backup in contents.unretired.items() if name not in backups]
     has_data = not all(backup.is_empty for backup in backups.values())

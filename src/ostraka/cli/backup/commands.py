@@ -100,6 +100,8 @@ def retire(arguments: Sequence[str]) -> int:
     count = retire_series(options.location, options.series, delete=options.delete, force=options.force)
     result = {"series": options.series, "backups": count, "state": "deleted" if options.delete else "retired"}
     line = f"{options.location}: the series {options.series} is {result['state']}; backups: {count}"
+    if not count:
+        line = f"{options.location} has no backup of the series {options.series}; nothing was changed"
     print_as(options.output, [line], tuple(result), [tuple(result.values())], result)
     return DONE
 

@@ -24,6 +24,11 @@ _DEFAULT: Final = "default"
 """The name of the keyspace that is not sharded, which exists in each cluster."""
 
 
+def is_valid_name(name: str) -> bool:
+    """True if a sharded keyspace or a bucket can have this name."""
+    return bool(_NAME.fullmatch(name)) and name != _DEFAULT
+
+
 def name_error(table: Table, kind: str, name: str) -> Failure | None:
     """The reason why a new keyspace or bucket can't have this name, or None. `kind`: "keyspace" or "bucket"."""
     if not _NAME.fullmatch(name):

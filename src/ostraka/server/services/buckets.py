@@ -53,7 +53,7 @@ from ostraka.errors import (
     Refused,
     StorageError,
 )
-from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
+from ostraka.model.buckets import RING_HAS_CHANGE, Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.server.auth.access import refusal_of
@@ -208,7 +208,13 @@ class Buckets:
         if request.action == etcd.BucketChangeRingRequest.JOIN and node is not None and in_cluster:
             if node.zone and request.domain not in ("", node.zone):
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
-            return ChangeRing(join(ring, RingMember(request.member, node.zone or _short(request.domain))))
+            joining = RingMember(request.member, node.zone or _short(request.domain))
+            if ring.before and joining in ring.members:
+                raise Refused(f"{RING_HAS_CHANGE}; nothing was done")
+            return ChangeRing(join(ring, joining))
+        is_repeated = request.action == etcd.BucketChangeRingRequest.LEAVE or request.member not in ring.holders
+        if request.action != etcd.BucketChangeRingRequest.JOIN and request.member in ring.left and is_repeated:
+            raise Refused(f"{RING_HAS_CHANGE}; nothing was done")
         if request.action == etcd.BucketChangeRingRequest.LEAVE and present:
             return ChangeRing(leave(ring, request.member))
         if request.action == etcd.BucketChangeRingRequest.DROP and present:

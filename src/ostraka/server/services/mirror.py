@@ -12,7 +12,7 @@ from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
 from ostraka.database.commands import Failure, MirrorStep, ReadStatus, Txn
 from ostraka.database.error_messages import CORRUPT
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import Choice, Choose, MirrorState, Phase, ReadCoverage, ReadMirror
+from ostraka.database.mirror.actions import Choice, Choose, MirrorState, Phase, ReadChoice, ReadCoverage, ReadMirror
 from ostraka.database.mirror.choice import NOT_WAITING
 from ostraka.database.mirror.steps import decoded
 from ostraka.server.auth.access import USERS_NOT_ENABLED
@@ -74,13 +74,18 @@ class Mirror:
             return USERS_NOT_ENABLED
         before = copy(member.read(ReadMirror()))
         done = yield from execute(rpc, step)
-        if isinstance(done, Failure):
+        if isinstance(done, Failure) and not (done == NOT_WAITING and self._has_begun_empty(step)):
             return done
         if (state := member.read(ReadMirror())).restores != before.restores:
             member.host.timeline.record("backup", f"the restore of a backup {'begins' if state.restores else 'ends'}")
         elif state.phase != before.phase:
             member.host.timeline.record("mirror", _EVENTS[state.phase].format("the cluster", state.source))
         return self._pack(state.last_key)
+
+    def _has_begun_empty(self, step: MirrorStep) -> bool:
+        """True if this step repeats the choice to begin without data, and no restore has followed that."""
+        is_repeated = decoded(step.action) == self.member.read(ReadChoice()) == Choose(Choice.EMPTY)
+        return is_repeated and not self.member.read(ReadMirror()).epoch
 
     def _awaits_users(self) -> bool:
         access = self.member.access

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from ostraka.cli.paths import path_argument
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
@@ -12,7 +13,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.faults import faulty
 from ostraka.system.users import make_private_directory
 from ostraka.text import shell_word
-from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key, read_cluster_keys, read_node_key
 
 
 def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
@@ -40,9 +41,13 @@ def init(arguments: Sequence[str]) -> int:
     parser.add_argument("directory", type=path_argument, metavar="DIR", help="directory for the new files")
     parser.add_argument("names", nargs="+", metavar="NAME", help="names of the members, as in --initial-cluster")
     options = parser.parse_args(arguments)
-    make_keys(options.directory, options.names)
     members, tolerated = len(options.names), faulty(len(options.names))
     public = options.directory / CLUSTER_KEYS_FILE
+    # The private keys may have moved to their members, and `keys add` may have appended names.
+    if public.exists() and sorted([*read_cluster_keys(public)][:members]) == sorted(options.names):
+        print(f"{public} has these keys already; nothing was changed", file=sys.stderr)
+    else:
+        make_keys(options.directory, options.names)
     print(f"Give each member its own NAME.key and {public}. NAME.key is private: keep no other copy of it.")
     advice = "" if tolerated else "; for 1, it needs 4 members"
     print(f"The cluster tolerates {tolerated} faulty of {members} members{advice}.")
@@ -58,13 +63,25 @@ def add(arguments: Sequence[str]) -> int:
     parser.add_argument("directory", type=path_argument, metavar="DIR", help=f"directory with {CLUSTER_KEYS_FILE}")
     parser.add_argument("name", metavar="NAME", help="name of the new member")
     options = parser.parse_args(arguments)
-    key = add_key(options.directory, options.name)
+    if key := _added_key(options.directory, options.name):
+        print(f"{options.directory} has this key already; nothing was changed", file=sys.stderr)
+    else:
+        key = add_key(options.directory, options.name)
     print(f"Add the member with `ostraka member add {shell_word(options.name)} --key {key.hex()} --peer-urls URL`.")
     print(
         f"Copy {options.directory / options.name}.key to it, and {options.directory / CLUSTER_KEYS_FILE} to it "
         "and to all clients."
     )
     return DONE
+
+
+def _added_key(directory: Path, name: str) -> bytes:
+    """A member's public key if the directory lists it, and still has its private key; otherwise empty."""
+    try:
+        key = read_cluster_keys(directory / CLUSTER_KEYS_FILE).get(name)
+        return key if key and key == read_node_key(directory / f"{name}.key").public else b""
+    except ConfigurationError:
+        return b""
 
 
 def new(arguments: Sequence[str]) -> int:

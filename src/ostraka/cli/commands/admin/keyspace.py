@@ -21,16 +21,23 @@ from ostraka.cli.request import (
     DONE,
     NOT_DONE,
     WRONG_USAGE,
+    Goal,
     Table,
     command_parser,
     integer,
     print_error,
     send_request,
 )
+from ostraka.client import Client
+from ostraka.client.access import calls_of, wait_for
+from ostraka.database.cluster.names import is_valid_name
+from ostraka.database.mirror.actions import CLOSED, Phase
 from ostraka.errors import OstrakaError
+from ostraka.mirror.clusters import Target
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_REPLICAS
 from ostraka.text import shell_word
 
+_DESCRIBE = "/ostraka.v1.Keyspaces/Describe"
 _REPLICAS = integer(1, MAX_REPLICAS)
 _REPLICAS_HELP = "number of machines that store each key, as far as the cluster has so many"
 
@@ -75,7 +82,22 @@ def create(arguments: Sequence[str]) -> int:
         splits=map(os.fsencode, options.split),
     )
     lines = [f"keyspace {options.name} is created; use it with --keyspace {options.name}"]
-    return send_request(options, "/ostraka.v1.Keyspaces/Create", request, lambda reply: lines, _CREATED_TABLE)
+    goal = Goal(f"keyspace {options.name} exists already", lambda client, _: _reply_if_created(client, request))
+    return send_request(options, "/ostraka.v1.Keyspaces/Create", request, lambda reply: lines, _CREATED_TABLE, goal)
+
+
+def _reply_if_created(client: Client, request: Any) -> Any:
+    """The reply to a creation if the keyspace has all that it requests. Groups and ranges are added automatically."""
+    described = client.call(_DESCRIBE, etcd.KeyspaceDescribeRequest(name=request.name))
+    keyspace = described.keyspace
+    phase = wait_for(client, Target(calls_of(client)).in_keyspace(request.name).read_status()).phase
+    is_same = (
+        keyspace.replicas == (request.replicas or DEFAULT_REPLICAS)
+        and keyspace.data_groups >= request.data_groups
+        and {*request.splits} <= {key_range.key for key_range in described.ranges}
+        and (phase != Phase.NONE if request.mirror else phase not in CLOSED)
+    )
+    return etcd.KeyspaceCreateResponse(header=described.header, keyspace=keyspace) if is_same else None
 
 
 def update(arguments: Sequence[str]) -> int:
@@ -130,7 +152,14 @@ def delete(arguments: Sequence[str]) -> int:
     request = etcd.KeyspaceDeleteRequest(name=options.name, force=options.force)
     lines = [f"keyspace {options.name} is deleted"]
     table: Table = (("name",), lambda reply: [(options.name,)])
-    return send_request(options, "/ostraka.v1.Keyspaces/Delete", request, lambda reply: lines, table)
+    goal = deletion_goal("sharded keyspace", options.name, etcd.KeyspaceDeleteResponse())
+    return send_request(options, "/ostraka.v1.Keyspaces/Delete", request, lambda reply: lines, table, goal)
+
+
+def deletion_goal(kind: str, name: str, reply: Any) -> Goal:
+    """The absence of a keyspace or bucket. Only the refusal proves it, since a list hides names from some users."""
+    text = f"there is no {kind} {name!r}"
+    return Goal(text, lambda client, refusal: reply if is_valid_name(name) and text in str(refusal) else None)
 
 
 def list_keyspaces(arguments: Sequence[str]) -> int:
@@ -148,7 +177,7 @@ def status(arguments: Sequence[str]) -> int:
     parser.add_argument("name")
     options = parser.parse_args(arguments)
     request = etcd.KeyspaceDescribeRequest(name=options.name)
-    return send_request(options, "/ostraka.v1.Keyspaces/Describe", request, _status_lines, _RANGES_TABLE)
+    return send_request(options, _DESCRIBE, request, _status_lines, _RANGES_TABLE)
 
 
 def split(arguments: Sequence[str]) -> int:
@@ -171,7 +200,15 @@ def move(arguments: Sequence[str]) -> int:
     parser.add_argument("group", type=integer(1), help="number of the group: see ostraka keyspace status")
     options = parser.parse_args(arguments)
     text = "the move has begun; ostraka keyspace status shows when it is done"
-    return _change(options, "Move", text, group=options.group)
+
+    def reply_if_moved(client: Client, refusal: OstrakaError) -> Any:
+        described = client.call(_DESCRIBE, etcd.KeyspaceDescribeRequest(name=options.name))
+        targets = {key_range.key: key_range.moving_to or key_range.group for key_range in described.ranges}
+        is_moved = targets.get(os.fsencode(options.key)) == options.group
+        return METHODS["/ostraka.v1.Keyspaces/Move"].response(header=described.header) if is_moved else None
+
+    goal = Goal(f"the range is in group {options.group} already, or moves there", reply_if_moved)
+    return _change(options, "Move", text, goal, group=options.group)
 
 
 def restore(arguments: Sequence[str]) -> int:
@@ -209,11 +246,11 @@ def _range_parser(name: str, description: str, key: str) -> argparse.ArgumentPar
     return parser
 
 
-def _change(options: argparse.Namespace, method: str, text: str, **fields: int) -> int:
+def _change(options: argparse.Namespace, method: str, text: str, goal: Goal | None = None, **fields: int) -> int:
     """Call a method that changes ranges. `text`: the line to print, with a placeholder for the key."""
     path = f"/ostraka.v1.Keyspaces/{method}"
     request = METHODS[path].request(name=options.name, key=os.fsencode(options.key), **fields)
-    return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE)
+    return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE, goal)
 
 
 def _status_lines(reply: etcd.KeyspaceDescribeResponse) -> list[object]:

@@ -23,6 +23,8 @@ recorded value: EDN does not escape it.
 """
 _CONTROLS: Final = re.compile("[\0-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 """Characters that end a line, control a terminal, or change the direction of the following text."""
+_INVISIBLE: Final = re.compile(r"[\s\xad\u200b-\u200f\u2060\ufeff]+")
+"""White space, and characters without a width."""
 
 
 class NotText(ValueError):
@@ -81,6 +83,19 @@ def _checked(text: str) -> str:
     if wrong := _NOT_TEXT.search(text):
         raise NotText(text.count("\n", 0, wrong.start()) + 1)
     return text.replace("\n\ufeff", "\n")  # Concatenated files also have marks inside.
+
+
+def is_invisible(text: str) -> bool:
+    """True if the text is not empty, but a reader sees nothing of it."""
+    return _INVISIBLE.fullmatch(text) is not None
+
+
+def invisible_hint(text: str) -> str:
+    """An addition to a syntax error that names the first invisible character beyond ASCII; "" if there is none."""
+    for character in "".join(_INVISIBLE.findall(text)):
+        if not character.isascii():
+            return f" (it has the invisible character U+{ord(character):04X})"
+    return ""
 
 
 def printable(text: str) -> str:

@@ -11,14 +11,18 @@ from io import TextIOWrapper
 
 from ostraka.cli.command_table import TOP_LEVEL, Group, similar_names
 from ostraka.cli.directories import closing_directories
+from ostraka.cli.streams import OutputFailed, discard_output, guard_streams
 from ostraka.system.pipes import is_closed_output
 
 INTERRUPTED = 130  # The exit code after Ctrl-C, as in shells.
+OUTPUT_FAILED = 3  # The exit code of an unknown outcome: the command may have made its change.
 USAGE = TOP_LEVEL.usage("ostraka")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line. Returns the exit code."""
+    if arguments is None:
+        guard_streams()
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # Not every terminal has all characters.
     if isinstance(sys.stdin, TextIOWrapper):
@@ -33,11 +37,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 sys.stdout.flush()
     except KeyboardInterrupt:
         return INTERRUPTED
+    except OutputFailed as error:
+        discard_output()
+        advice = "send it elsewhere, but first check the command's changes, which stay"
+        print(f"ostraka: the output can't be written: {error}; {advice}", file=sys.stderr)
+        return OUTPUT_FAILED
     except OSError as error:
         if not is_closed_output(error):
             raise
-        # The reader has closed the pipe. Without this, Python would fail to flush the output at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()  # The reader has closed the pipe.
         return 1
 
 

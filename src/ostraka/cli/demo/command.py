@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import os
 import shutil
 import signal
 import sys
@@ -24,6 +23,7 @@ from ostraka.cli.demo import growth
 from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
 from ostraka.cli.paths import path_argument, path_text
+from ostraka.cli.streams import discard_output
 from ostraka.consensus.engines import ENGINES, find_engine
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
@@ -91,7 +91,7 @@ def main(arguments: Sequence[str]) -> int:
         return code
     except BrokenPipeError:
         # The reader has closed the pipe: end without an error message.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()
         return 1
     except (OstrakaError, OSError) as error:
         print(f"ostraka demo: {error}", file=sys.stderr)

@@ -33,7 +33,7 @@ from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.database.access.users import stored_key
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, Refused, Unauthenticated
-from ostraka.text import NotText, decode_text
+from ostraka.text import NotText, decode_text, is_invisible
 
 NO_ROOT_ROLE: Final = "root user does not have root role"
 _SERVICE: Final = "/etcdserverpb.Auth/"
@@ -142,6 +142,11 @@ def _new_password(parser: argparse.ArgumentParser, options: argparse.Namespace, 
             password = _password_from_input()
         except NotText as error:
             parser.error(f"standard input, {error}; nothing was changed")
+        if is_invisible(password[:1]) or is_invisible(password[-1:]):  # As from `echo secret | …` in cmd.exe.
+            parser.error(
+                "the password on standard input begins or ends with an invisible character, such as a space: leave "
+                "it out, or type the password in a terminal; nothing was changed"
+            )
     else:
         password = ask_password(parser, f"Password of {name}: ", "--interactive=false, and the password as input")
         if password and password != ask_password(parser, f"Type password of {name} again for confirmation: "):

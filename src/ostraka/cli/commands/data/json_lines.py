@@ -27,7 +27,7 @@ from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_par
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
-from ostraka.text import NotText, read_lines
+from ostraka.text import NotText, invisible_hint, read_lines
 
 MAX_LINE_CHARACTERS: Final = 64 << 20
 FAILURES: Final = (OstrakaError, OSError, sqlite3.Error)
@@ -134,6 +134,7 @@ def _data(name: str, text: str | None, data: bytes | None) -> bytes:
 def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
     """The `KeyValue` of each line. Its `lease` is 1 if the line has any. Raises Refused."""
     number = 1
+    text = ""
     try:
         for text in read_lines(file, MAX_LINE_CHARACTERS):
             if text.strip():
@@ -146,7 +147,8 @@ def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
     except NotText as error:
         raise Refused(f"{name}, {error}; nothing was written") from None
     except (ValueError, msgspec.DecodeError) as error:
+        reason = f"{error}{invisible_hint(text)}"
         raise Refused(
-            f'{name}, line {number}: {error}: give one object with strings in each line, such as {{"key": "a", '
+            f'{name}, line {number}: {reason}: give one object with strings in each line, such as {{"key": "a", '
             '"value": "1"}; nothing was written'
         ) from None

@@ -31,6 +31,7 @@ from ostraka.cli.request import (
 )
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.errors import Compacted, OstrakaError, Refused
+from ostraka.text import is_invisible
 
 MAX_INPUT_BYTES: Final = 256 << 20  # Maximum size of a value on standard input. Members accept much less by default.
 
@@ -57,6 +58,8 @@ def _read_value(parser: argparse.ArgumentParser) -> bytes:
     value = sys.stdin.buffer.read(MAX_INPUT_BYTES + 1) if has_input else b""
     if not 0 < len(value) <= MAX_INPUT_BYTES:
         parser.error(f"give the value as an argument, or 1 byte to {MAX_INPUT_BYTES >> 20} MiB on standard input")
+    if is_invisible(value.decode(errors="replace")):  # As from `echo "$UNSET"`.
+        parser.error("standard input has only invisible characters: if you mean this value, give it as an argument")
     return value
 
 

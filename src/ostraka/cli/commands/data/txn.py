@@ -25,7 +25,7 @@ from ostraka.cli.request import (
     key_value_lines,
     send_request,
 )
-from ostraka.text import NotText
+from ostraka.text import NotText, invisible_hint
 
 EXAMPLE = """\
 example: create the key "lock" if it does not exist; else print its value:
@@ -80,7 +80,7 @@ def parse_txn(text: str | bytes, in_base64: bool = False) -> Any:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise ValueError(f"standard input, {NotText(line)}") from None
     except json.JSONDecodeError as error:
-        raise ValueError(f"the document is not valid JSON: {error}") from None
+        raise ValueError(f"the document is not valid JSON: {error}{invisible_hint(error.doc)}") from None
     except RecursionError:
         raise ValueError("the document is nested too deeply") from None
     if not isinstance(document, dict):

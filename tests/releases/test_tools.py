@@ -1,5 +1,6 @@
 """This version's tools at the servers of releases: one check of the command version decides which of them work."""
 
+import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -57,6 +58,24 @@ def test_the_last_release_is_saved_restored_and_mirrored(start):
     for endpoint in (restored, mirror):
         assert (value(endpoint, "a"), value(endpoint, "b", "orders")) == (b"1", b"2")
     assert value(restored, "a", "copy") == b"1"
+
+
+def test_the_last_release_restores_a_backup_of_this_version(start, tmp_path):
+    """It is the way back after an upgrade: see upgrades.md."""
+    new, old = start("new"), start("old", RELEASES[-1])
+    for command in ("bucket create views --type counter", "bucket add views page 7", "role add reader"):
+        assert run(command, new) == 0
+    with Client([new], timeout=WHILE_STARTING) as client:
+        client.put("expiring", "3", ttl=3600)
+    fill_and_save(new)
+    ostraka = "env", f"PYTHONPATH={tmp_path / 'src'}", sys.executable, "-P", "-m", "ostraka.cli"
+    subprocess.run(
+        [*ostraka, "backup", "restore", "saved", f"--endpoints={old}", f"--timeout={WHILE_STARTING}"], check=True
+    )
+    assert (value(old, "a"), value(old, "b", "orders"), value(old, "expiring")) == (b"1", b"2", b"3")
+    assert run("role get reader", old) == run("put later 4", old) == 0
+    with Client([old], timeout=WHILE_STARTING) as client:
+        assert client.get("expiring").lease and client.bucket("views").counter("page").value() == 7
 
 
 def test_an_older_cluster_is_saved_but_neither_restored_into_nor_mirrored(start, capsys):

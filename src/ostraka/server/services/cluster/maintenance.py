@@ -71,7 +71,7 @@ _NO_DOWNGRADE: Final = (Status.FAILED_PRECONDITION, "etcdserver: no inflight dow
 _NO_WAY_BACK: Final = (
     Status.FAILED_PRECONDITION,
     "ostraka: all members run the newest version, and have begun to use formats that older versions can't read; to go "
-    "back, copy the data to a cluster of the older version, for example with `etcdctl make-mirror`; nothing was done",
+    "back, run `ostraka backup save`, and load that backup into a new cluster of the last release; nothing was done",
 )
 _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?")
 

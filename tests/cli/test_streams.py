@@ -74,3 +74,12 @@ def test_a_failed_output_does_not_deny_a_change(tmp_path):
 def test_a_closed_input_is_empty():
     done = in_shell(f"txn {NOWHERE} <&-")
     assert done.returncode == 2 and "not valid JSON" in done.stderr
+
+
+@needs_shell
+def test_a_page_that_can_not_be_written_is_no_violation(tmp_path, capsys):
+    history = tmp_path / "history.edn"
+    history.write_text("{:process 0 :type :invoke :f :write :value 1}\n{:process 0 :type :ok :f :write :value 1}\n")
+    (tmp_path / "page.html").symlink_to("/dev/full")
+    assert main(["check", str(history), "--model=register", "--html", str(tmp_path / "page.html")]) == 2
+    assert "page.html can't be written" in capsys.readouterr().err

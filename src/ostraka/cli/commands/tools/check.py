@@ -38,6 +38,7 @@ from ostraka.checkers.search import orders
 from ostraka.checkers.sessions import Guarantee
 from ostraka.cli.paths import path_text
 from ostraka.cli.serve.settings import duration_argument, seconds_argument
+from ostraka.cli.streams import OutputFailed
 from ostraka.cli.symbols import spell_missing_symbols
 from ostraka.model.durations import upper_bound
 from ostraka.text import printable
@@ -105,13 +106,19 @@ def check(arguments: Sequence[str]) -> int:
         return _print_error(f"{options.history}: {where(events, error.operation.called)}: {error}")
     except (ValueError, MemoryError) as error:
         return _print_error(f"{options.history}: {error or 'there is not enough memory to check it'}")
+    except OutputFailed:
+        raise
     except Exception as error:  # noqa: BLE001 (a user's own model may raise any error, which is no violation)
         traceback.print_exc()
         return _print_error(f"{options.history}: the check ended with an error, so the result is unknown: {error!r}")
     if options.html:
         result = "is undecided" if holds is None else "holds" if holds else "is violated"
         title = f'{options.history} ({options.model}): "{options.level}" {result}'
-        Path(options.html).write_text(page(title, holds, report.lines, sections, history, order), encoding="utf-8")
+        text = page(title, holds, report.lines, sections, history, order)
+        try:
+            Path(options.html).write_text(text, encoding="utf-8")
+        except OSError as error:
+            return _print_error(f"{options.html} can't be written: {error.strerror}; give --html another file")
     return UNKNOWN if holds is None else HOLDS if holds else VIOLATED
 
 

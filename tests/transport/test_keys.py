@@ -123,11 +123,23 @@ def test_pasted_public_keys_may_have_other_spaces_and_capitals(tmp_path):
     assert read_cluster_keys(tmp_path / CLUSTER_KEYS_FILE) == {"n1": b"\xab" * 32, "n2": b"\xcd" * 32}
 
 
-@pytest.mark.parametrize("names", ["abc", "abcd"])
-def test_a_client_warns_of_too_few_keys_to_notice_a_lie(tmp_path, caplog, names):
-    make_keys(tmp_path, list(names))
-    Client(["127.0.0.1:1", "127.0.0.1:2"], cluster_keys=tmp_path / CLUSTER_KEYS_FILE).close()
-    assert ("one member's reply is believed" in caplog.text) == (len(names) < 4)
+def client_with(directory, keys, endpoints, more_lines=""):
+    make_keys(directory, list("abcd")[:keys])
+    file = directory / CLUSTER_KEYS_FILE
+    file.write_text(file.read_text() + more_lines)
+    return Client([f"unix://{directory}/{number}" for number in range(endpoints)], cluster_keys=file)
+
+
+@pytest.mark.parametrize(("keys", "endpoints"), [(3, 4), (3, 1), (2, 2), (1, 4)])
+def test_a_client_refuses_a_list_with_too_few_keys_to_notice_a_lie(tmp_path, keys, endpoints):
+    with pytest.raises(ConfigurationError, match=f"only {keys} of the 4 keys"):
+        client_with(tmp_path, keys, endpoints)
+
+
+@pytest.mark.parametrize(("keys", "endpoints", "more_lines"), [(4, 2, ""), (1, 1, ""), (3, 3, "cluster=test")])
+def test_a_client_warns_of_a_cluster_that_is_too_small_to_notice_a_lie(tmp_path, caplog, keys, endpoints, more_lines):
+    client_with(tmp_path, keys, endpoints, more_lines).close()
+    assert ("one member's reply is believed" in caplog.text) == (keys < 4)
 
 
 def test_missing_and_invalid_key_files_are_refused(tmp_path):

@@ -74,7 +74,9 @@ class ClusterUnderTest(Proxied):
         return client
 
     def _client_options(self, nodes: Sequence[MemberProcess], options: dict[str, Any]) -> dict[str, Any]:
-        keys = {} if self.keys is None else {"cluster_keys": self.keys / CLUSTER_KEYS_FILE}
+        keys = {}
+        if self.keys is not None and len(self.nodes) not in (2, 3):  # A verifying client refuses so few keys.
+            keys["cluster_keys"] = self.keys / CLUSTER_KEYS_FILE
         return {"endpoints": [node.endpoint for node in nodes or self.nodes], **keys, **options}
 
     def leader(self, *nodes: MemberProcess, within: float = START_TIMEOUT) -> MemberProcess:

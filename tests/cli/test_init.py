@@ -60,6 +60,29 @@ def test_no_key_is_overwritten(again, capsys):
     assert "never overwritten" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("kept", ["all folders", "only admin"])
+def test_the_same_cluster_is_not_created_again(kept, capsys):
+    for folder in Path("cluster").glob("n*") if kept == "only admin" else ():
+        shutil.rmtree(folder)
+    before, hosts = contents(), ["db1.example", "[::1]:4000", "db1.example"]
+    assert main(["init", *hosts]) == 0 and "nothing was changed" in capsys.readouterr().out
+    for other in (
+        hosts[:1],
+        [*hosts, "db4"],
+        [*hosts, "--backup-dir=/b"],
+        [*hosts, "--service=db"],
+        ["--kubernetes=a/b"],
+    ):
+        assert main(["init", *other]) == 2
+    assert contents() == before
+
+
+def test_the_same_values_for_the_chart_are_not_created_again():
+    assert [main(["init", f"--kubernetes={name}", "--dir=pods"]) for name in ("a/b", "a/b", "a/c")] == [0, 0, 2]
+    assert main(["init", "--kubernetes=a/b", "--dir=pods", "--authority=cluster/admin"]) == 2
+    assert main(["init", "--revoke=pods", "--dir=pods"]) == 2
+
+
 def test_renewed_and_old_certificates_trust_each_other():
     before, old = contents(), [read_certificate(Path(f"cluster/n1/{stem}.crt")) for stem in ("server", "ca")]
     assert main(["init", "--renew", "--days", "900"]) == 0

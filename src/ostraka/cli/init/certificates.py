@@ -57,16 +57,12 @@ class Authority(NamedTuple):
     @classmethod
     def read(cls, folder: Path, stem: str) -> Self:
         """Read the files `stem`.crt and `stem`.key. Raises ConfigurationError."""
-        loaded = cls(read_certificate(folder / f"{stem}.crt"), pem.read_private_key("the key", folder / f"{stem}.key"))
-        if loaded.certificate.public_key() != loaded.key.public_key():
-            raise ConfigurationError(f"{folder / stem}.key does not belong to {stem}.crt: put the original files back")
-        return loaded
+        return cls(*read_pair(folder, stem))
 
     @property
     def name(self) -> str:
         """The CommonName of the certificate's subject."""
-        names = self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-        return str(names[-1].value) if names else ""
+        return name_of(self.certificate)
 
     def files(self, stem: str) -> Files:
         return _pair(stem, self.certificate, self.key)
@@ -117,6 +113,21 @@ def read_certificate(path: Path) -> x509.Certificate:
     if others:
         raise ConfigurationError(f"{path} has several certificates: keep your own additions in another file")
     return first.fields
+
+
+def read_pair(folder: Path, stem: str) -> tuple[x509.Certificate, CertificateIssuerPrivateKeyTypes]:
+    """Read the files `stem`.crt and `stem`.key. Raises ConfigurationError, also if they don't belong together."""
+    certificate = read_certificate(folder / f"{stem}.crt")
+    key = pem.read_private_key("the key", folder / f"{stem}.key")
+    if certificate.public_key() != key.public_key():
+        raise ConfigurationError(f"{folder / stem}.key does not belong to {stem}.crt: put the original files back")
+    return certificate, key
+
+
+def name_of(certificate: x509.Certificate) -> str:
+    """The CommonName of the certificate's subject."""
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else ""
 
 
 def hosts_of(certificate: x509.Certificate) -> list[str]:

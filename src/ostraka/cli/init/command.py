@@ -51,13 +51,17 @@ from ostraka.transport.urls import endpoint, ip_address
 CLIENT_PORT: Final = 2379
 PORT_STEP: Final = 100  # The distance between the ports of members on one host.
 
+_DOWN: Final = ("dead", "silent")  # States of nodes.
+
 
 def run(arguments: Sequence[str]) -> int:
     """Run `ostraka init`. Returns the exit code."""
     options = _parse(arguments)
     undone: list[str] = []
     try:
-        if options.hosts:
+        if (options.hosts or options.kubernetes) and _is_created(options):
+            print(f"{options.dir} has the files of this cluster already; nothing was changed.")
+        elif options.hosts:
             _create(options)
         elif options.kubernetes:
             kubernetes.create(options.dir, _new_issuer(options, options.backup_dir or ""), options.kubernetes)
@@ -205,8 +209,34 @@ def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
     earlier = None
     if options.authority:
         earlier = users.with_revocations_of_its_cluster(Issuer.read(options.authority, options.days), options.authority)
-    service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
-    return Issuer.create(backups, options.days, service, earlier)
+    return Issuer.create(backups, options.days, _service_url(options), earlier)
+
+
+def _service_url(options: argparse.Namespace) -> str:
+    return Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
+
+
+def _is_created(options: argparse.Namespace) -> bool:
+    """True if the directory has a cluster that began with these members, and has the options that are given."""
+    admin = options.dir / ADMIN
+    if not (admin / MEMBERS_FILE).is_file():
+        return False
+    issuer = Issuer.read(admin, options.days)
+    if options.backup_dir and ",".join(SettingsFile(admin / MEMBERS_FILE).items("backup-dir")) != options.backup_dir:
+        return False
+    if options.service and issuer.service != _service_url(options):
+        return False
+    if options.authority and Issuer.read(options.authority, options.days).clients.name != issuer.clients.name:
+        return False
+    if kubernetes.is_used(options.dir):
+        return bool(kubernetes.release_of(options.dir) == options.kubernetes)
+    members = _initial_members(options.hosts)
+    for name in members:
+        if (path := options.dir / name / NODE_FILE).is_file():  # Unlike the endpoints, its list does not grow.
+            peers = {f"{peer}={address.peer_url}" for peer, address in members.items()}
+            return peers == set(SettingsFile(path).items("initial-cluster"))
+    endpoints = SettingsFile(admin / CLIENT_FILE).items("endpoints")
+    return {address.client_url for address in members.values()} == set(endpoints)
 
 
 def _check_backup_dir(text: str) -> None:
@@ -220,15 +250,21 @@ def _check_backup_dir(text: str) -> None:
         )
 
 
-def _create(options: argparse.Namespace) -> None:
-    issuer = _new_issuer(options, options.backup_dir or f"{CONFIG_DIR}/backups")
+def _initial_members(hosts: Sequence[Address]) -> dict[str, Address]:
+    """The addresses with their ports, by the names of the members. Raises ConfigurationError."""
     members: dict[str, Address] = {}
-    for number, (host, given) in enumerate(options.hosts, 1):
+    for number, (host, given) in enumerate(hosts, 1):
         taken = taken_ports(host, members.values())
         port = given or next(candidate for candidate in count(CLIENT_PORT, PORT_STEP) if candidate not in taken)
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
+    return members
+
+
+def _create(options: argparse.Namespace) -> None:
+    issuer = _new_issuer(options, options.backup_dir or f"{CONFIG_DIR}/backups")
+    members = _initial_members(options.hosts)
     peers = [(name, address.peer_url) for name, address in members.items()]
     folders = {name: issuer.member(name, address, peers, "auto") for name, address in members.items()}
     folders[ADMIN] = issuer.administrator(member.client_url for member in members.values())
@@ -240,12 +276,19 @@ def _create(options: argparse.Namespace) -> None:
 
 
 def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    members = members_of(client)
-    address = _unused_address(options.add_member, _nodes(client))
-    # A member that has never started has no name. It is left from an attempt that wrote no folder.
+    members, nodes = members_of(client), _nodes(client)
+    if running := _running_at(options.add_member, nodes, is_member=True):
+        print(f"{running} runs at this address already; nothing was changed.")
+        return
+    address = _unused_address(options.add_member, nodes)
+    # A member that has never started has no name. It is left from an earlier attempt, with or without a folder.
     if not any(address.peer_url in member.peerURLs and not member.name for member in members):
         request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
         members = client.call("/etcdserverpb.Cluster/MemberAdd", request).members
+    elif folder := _folder_at(options.dir, address):
+        print(f"The member at {address.client_url} is added already, and has not started; nothing was changed.")
+        _finish_addition(folder, address, members)
+        return
     name = _free_name("n", options.dir, [member.name for member in members])
     peers = [
         (name if url == address.peer_url else member.name or f"{member.ID:x}", url)
@@ -253,11 +296,34 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
         for url in member.peerURLs
     ]
     write_folder(options.dir / name, issuer.member(name, address, peers, "existing"))
-    admin = SettingsFile(options.dir / ADMIN / CLIENT_FILE)
+    _finish_addition(options.dir / name, address, members)
+
+
+def _finish_addition(folder: Path, address: Address, members: Sequence[Any]) -> None:
+    """The steps after a new member's folder is written. A repetition changes nothing."""
+    admin = SettingsFile(folder.parent / ADMIN / CLIENT_FILE)
     write_file(admin.path, admin.with_items("endpoints", [*endpoints_of(members), address.client_url]))
-    _print_start(options.dir / name, address)
-    _record_members(options.dir, members)
-    _warn_about_values(options.dir / name / NODE_FILE)
+    _print_start(folder, address)
+    _record_members(folder.parent, members)
+    _warn_about_values(folder / NODE_FILE)
+
+
+def _folder_at(directory: Path, address: Address) -> Path | None:
+    """The newest folder of a member at this address, if `--add-member` has written it."""
+    matches = [re.fullmatch(r"n(\d+)", name) for name in os.listdir(directory)]
+    for number in sorted((int(match[1]) for match in matches if match), reverse=True):
+        with suppress(ConfigurationError, OSError):  # Such a folder is of no use.
+            settings = SettingsFile(directory / f"n{number}" / NODE_FILE)
+            if settings.items("initial-advertise-peer-urls") == [address.peer_url]:
+                return settings.path.parent if settings.items("initial-cluster-state") == ["existing"] else None
+    return None
+
+
+def _running_at(given: Address, nodes: Sequence[Any], is_member: bool) -> str:
+    """The name of the member or data node that runs at this address; "" if there is none."""
+    url = Address(given.host, given.port or CLIENT_PORT).client_url
+    running = [node for node in nodes if node.member == is_member and node.state not in _DOWN]
+    return next((str(node.name) for node in running if url in node.client_urls), "")
 
 
 def _warn_about_values(path: Path) -> None:
@@ -285,6 +351,9 @@ def _record_members(directory: Path, members: Sequence[Any]) -> None:
 
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
     endpoints, nodes = endpoints_of(members_of(client)), _nodes(client)
+    if running := _running_at(options.add_data_node, nodes, is_member=False):
+        print(f"{running} runs at this address already; nothing was changed.")
+        return
     address = _unused_address(options.add_data_node, nodes)
     name = _free_name("d", options.dir, [node.name for node in nodes])
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
@@ -335,7 +404,7 @@ def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:
     """The address with its port. Raises ConfigurationError if a member or a running data node has one of its ports."""
     address = Address(given.host, given.port or CLIENT_PORT)
     for node in nodes:
-        is_replaceable = not node.member and node.state in ("dead", "silent")
+        is_replaceable = not node.member and node.state in _DOWN
         if not is_replaceable and address.port in taken_ports(address.host, map(endpoint, node.client_urls)):
             raise ConfigurationError(
                 f"{address.client_url} is too close to the node {node.name}, since each needs PORT and PORT + 1: "

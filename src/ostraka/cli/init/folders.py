@@ -97,10 +97,13 @@ class Issuer(NamedTuple):
         """The name of a user in `revoked`."""
         return revocations.owner(user, self.clients.name)
 
+    def minimum(self, user: str) -> int:
+        """The generation below which a user's keys are revoked."""
+        return self.revoked.get(self.owner(user), 0)
+
     def generation(self, user: str) -> int:
         """The generation of a user's newest keys. During a rotation, it is above the minimum."""
-        owner = self.owner(user)
-        return max(self.revoked.get(owner, 0), self.revoked.get(revocations.newest(owner), 0))
+        return max(self.minimum(user), self.revoked.get(revocations.newest(self.owner(user)), 0))
 
     def knowing(self, records: Iterable[str]) -> Self:
         """An issuer that also knows these revocations."""
@@ -137,7 +140,7 @@ class Issuer(NamedTuple):
 
     def login(self, stem: str, name: str, days: int) -> Files:
         """A new key of a user, and its certificate."""
-        minimum = self.revoked.get(self.owner(name), 0)
+        minimum = self.minimum(name)
         return self.clients.issue(stem, name, days, CLIENT, generation=self.generation(name), minimum=minimum)
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:

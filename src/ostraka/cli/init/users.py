@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
-from ostraka.cli.init.certificates import generation_of, read_certificate
+from ostraka.cli.init.certificates import generation_of, name_of, read_certificate, read_pair
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, write_file, write_folder
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
@@ -34,10 +34,14 @@ def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], key
     """Write a user's folder. With prefixes, also add the user to the cluster."""
     folder = directory / name
     if _has_folder(directory, name):
-        raise ConfigurationError(
-            f"{folder} has a key of {name}, and keys are never overwritten: to add this user again, first rename that "
-            "folder; for a new key, use --rotate-key; nothing was done"
-        )
+        if not _is_added(issuer, directory, name, prefixes, keyspace):
+            raise ConfigurationError(
+                f"{folder} has a key of {name}, and keys are never overwritten: to add this user again, first rename "
+                "that folder; for a new key, use --rotate-key; for more prefixes, use `ostraka role grant-permission`; "
+                "nothing was done"
+            )
+        print(f"User {name} exists already, with its key in {folder}; nothing was changed.")
+        return
     require_new(folder)
     with connect(directory) as client:
         if prefixes:
@@ -54,6 +58,20 @@ def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], key
     write_folder(folder, issuer.user(name, endpoints))
     print(f"Give {folder} to the application. To use the cluster as {name}:")
     print_login(folder)
+
+
+def _is_added(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], keyspace: str) -> bool:
+    """True if the user's folder has a key that is not revoked, and the user has its role with these prefixes."""
+    if not _has_key(issuer, directory, name, issuer.minimum(name)):
+        return False
+    with connect(directory) as client:
+        if prefixes:
+            issuer = with_revocations(issuer, directory, client)
+            exists = name in _users(client) and _is_granted(client, name, prefixes, keyspace)
+        else:
+            issuer, users = _ask_if_running(issuer, directory, client)
+            exists = users is None or name in users
+    return exists and _has_key(issuer, directory, name, issuer.minimum(name))
 
 
 def _create(issuer: Issuer, directory: Path, client: Client, name: str) -> Issuer:
@@ -77,15 +95,28 @@ def _create(issuer: Issuer, directory: Path, client: Client, name: str) -> Issue
 
 
 def _grant(client: Client, name: str, prefixes: Sequence[str], keyspace: str) -> None:
-    for prefix in map(os.fsencode, prefixes):
-        permission = {"permType": "READWRITE", "key": prefix or b"\0", "range_end": prefix_end(prefix)}
-        request = etcd.AuthRoleGrantPermissionRequest(name=name, perm=permission)
+    for prefix in prefixes:
+        request = etcd.AuthRoleGrantPermissionRequest(name=name, perm=_permission(prefix))
         client.call(f"{_AUTH}RoleGrantPermission", request, metadata=[(KEYSPACE, keyspace)] if keyspace else [])
     client.call(f"{_AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user=name, role=name))
 
 
+def _is_granted(client: Client, name: str, prefixes: Sequence[str], keyspace: str) -> bool:
+    if name not in client.call(f"{_AUTH}UserGet", etcd.AuthUserGetRequest(name=name)).roles:
+        return False
+    metadata = [(KEYSPACE, keyspace)] if keyspace else []
+    granted = client.call(f"{_AUTH}RoleGet", etcd.AuthRoleGetRequest(role=name), metadata=metadata).perm
+    wanted = etcd.AuthRoleGetResponse(perm=map(_permission, prefixes)).perm
+    return all(permission in granted for permission in wanted)
+
+
+def _permission(prefix: str) -> dict[str, object]:
+    key = os.fsencode(prefix)
+    return {"permType": "READWRITE", "key": key or b"\0", "range_end": prefix_end(key)}
+
+
 def rotate(issuer: Issuer, directory: Path, name: str) -> None:
-    """Give a user a new key. The others work until `finish_rotation`."""
+    """Give a user a new key, unless it has got one in this rotation. The others work until `finish_rotation`."""
     if not _has_folder(directory, name):
         require_new(directory / name)
     with connect(directory) as client:
@@ -93,9 +124,14 @@ def rotate(issuer: Issuer, directory: Path, name: str) -> None:
         _require_version(client)
         if name not in _users(client):
             raise ConfigurationError(f"there is no user {name}: check the name; nothing was done")
-        issuer = _next_generation(issuer, directory, name, revokes=False)
-        _publish(client, issuer, name)
-        _write_key(issuer, directory, name, list(client.endpoints))
+        is_rotating = issuer.generation(name) > issuer.minimum(name)
+        if is_rotating and _has_key(issuer, directory, name, issuer.generation(name)):
+            _publish(client, issuer, name)
+            print(f"{_folder(directory, name)} already has a newer key of {name}; nothing was changed.")
+        else:
+            issuer = _next_generation(issuer, directory, name, revokes=False)
+            _publish(client, issuer, name)
+            _write_key(issuer, directory, name, list(client.endpoints))
     print(
         "The old keys still work, and `ostraka doctor` names the nodes at which they are in use. To revoke them, run:"
     )
@@ -147,6 +183,16 @@ def _folder(directory: Path, name: str) -> Path:
 
 def _has_folder(directory: Path, name: str) -> bool:
     return name != ADMIN and (_folder(directory, name) / CLIENT_FILE).exists()
+
+
+def _has_key(issuer: Issuer, directory: Path, name: str, generation: int) -> bool:
+    """True if the user's folder has a key of this user and CA, with at least this generation."""
+    try:
+        certificate, _ = read_pair(_folder(directory, name), "client")
+    except ConfigurationError:
+        return False
+    is_own = name_of(certificate) == name and certificate.issuer == issuer.clients.certificate.subject
+    return is_own and generation_of(certificate) >= generation
 
 
 def _write_key(issuer: Issuer, directory: Path, name: str, endpoints: Sequence[str]) -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.client import Client
 from tests.virtual.cluster import until
 
 pytestmark = pytest.mark.slow
@@ -48,3 +49,15 @@ def test_a_repeated_command_changes_nothing(operator):
     repeat(operator, "init --add-member db2.example.com")
     repeat(operator, "init db1.example.com")
     assert second.is_ready()
+
+
+def test_a_rotation_ends_only_after_the_old_key_is_out_of_use(operator):
+    found(operator)
+    operator.do("init --add-user shop --prefix a")
+    with Client(config="cluster/shop/client.yaml") as old:
+        old.put("a", "1")
+        operator.do("init --rotate-key shop")
+        assert "still uses an old key at n1" in operator.do("init --finish-rotation shop", code=1)
+        old.put("a", "2")
+    assert "are revoked" in operator.do("init --finish-rotation shop")
+    repeat(operator, "init --finish-rotation shop")

@@ -165,11 +165,14 @@ def test_a_rotation_has_an_overlap_and_ends_the_old_key_with_its_tokens(nodes, c
     with https(N1, "admin") as kept_open:
         init("--rotate-key root")
         assert put_status(kept_open, token) == 200
-        init("--finish-rotation root")
-        with pytest.raises(OSError):
-            put_status(kept_open, token_of_root(N1))
+    init("--finish-rotation root")
     with https(D1, "admin") as connection:
         assert put_status(connection, token) == 401
+    with https(N1, "admin") as kept_open:
+        assert put_status(kept_open, token_of_root(N1)) == 200
+        init("--replace-key root")
+        with pytest.raises(OSError):
+            put_status(kept_open, token_of_root(N1))
     nodes.kill(N1)
     nodes.start(N1)
     with https(N1, "admin") as connection:

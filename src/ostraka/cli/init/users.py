@@ -17,6 +17,7 @@ from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, wr
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
+from ostraka.client.diagnosis import list_nodes
 from ostraka.client.environment import ENDPOINTS_VARIABLE
 from ostraka.client.operations import prefix_end
 from ostraka.database.access import revocations
@@ -24,6 +25,8 @@ from ostraka.database.access.auth import ROOT
 from ostraka.database.mirror.actions import CLOSED
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Side
+from ostraka.server.basics.records import SAMPLE_SECONDS
+from ostraka.server.monitoring.checks import old_key_in_use
 from ostraka.text import shell_word
 
 _AUTH: Final = "/etcdserverpb.Auth/"
@@ -139,9 +142,9 @@ def rotate(issuer: Issuer, directory: Path, name: str) -> None:
 
 
 def finish_rotation(issuer: Issuer, directory: Path, name: str) -> None:
-    """Revoke the keys of a user that are older than the last rotation."""
+    """Revoke the keys of a user that are older than the last rotation, unless a client still uses one."""
     with connect(directory) as client:
-        issuer, _ = _ask_if_running(issuer, directory, client)
+        issuer = with_revocations(issuer, directory, client)
     owner, path = issuer.owner(name), _folder(directory, name) / "client.crt"
     generation = issuer.revoked.get(revocations.newest(owner))
     if generation is None:
@@ -151,7 +154,23 @@ def finish_rotation(issuer: Issuer, directory: Path, name: str) -> None:
             f"{path} is not the newest certificate of {name}, so no working key might be left: copy the newest folder "
             f"there, or repeat --rotate-key {name}; nothing was done"
         )
+    if generation > issuer.minimum(name):
+        _refuse_while_in_use(directory, name)
+    else:
+        print("The rotation is finished already; nothing was changed.")
     _enforce(issuer.knowing([f"{owner}={generation}"]).merged_with(directory), directory, name)
+
+
+def _refuse_while_in_use(directory: Path, name: str) -> None:
+    """Raise Refused if `ostraka doctor` names a connection with an old key of this user."""
+    time.sleep(SAMPLE_SECONDS + 2)  # Until each node has checked its connections again, and has reported that.
+    with connect(directory) as client:
+        findings = [finding for node in list_nodes(client) for finding in node.findings]
+    if nodes := [node for finding in findings if finding.what == old_key_in_use(name) for node in finding.where]:
+        raise Refused(
+            f"{old_key_in_use(name)} at {', '.join(nodes)}: restart it with the new key, and repeat the command; if "
+            f"the old key has leaked, use --replace-key {name}; nothing was done"
+        )
 
 
 def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:

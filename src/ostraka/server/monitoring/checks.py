@@ -42,6 +42,11 @@ def closed_mirrors(member: Member) -> dict[str, MirrorState]:
     return {name: mirror for name, mirror in mirrors.items() if mirror is not None and mirror.phase in CLOSED}
 
 
+def old_key_in_use(user: str) -> str:
+    """The text of a finding. `ostraka init --finish-rotation` looks for it, also at nodes of earlier releases."""
+    return f"a client of the user {user} still uses an old key"
+
+
 class Checks:
     """Reports the problems that it finds, and withdraws those that have ended."""
 
@@ -132,10 +137,10 @@ class Checks:
 
     def _rotations(self) -> Problems:
         users = {client.user for client in self._process_stats.clients() if self._member.access.is_superseded(client)}
-        for user in sorted(users)[:MAX_NAMED_CLIENTS]:
+        for user in sorted(users):  # All are named, since the end of a rotation relies on this.
             command = f"ostraka init --finish-rotation {shell_word(user)}"
             advice = f"restart it with the new key, and only then run `{command}`"
-            yield f"certificate old {user}", Problem(f"a client of the user {user} still uses an old key", advice)
+            yield f"certificate old {user}", Problem(old_key_in_use(user), advice)
 
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup

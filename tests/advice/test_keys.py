@@ -1,12 +1,13 @@
 """`ostraka init` on a running cluster: each command a second time, the end of a rotation, and a node's leaked key."""
 
 import shutil
+import time
 from pathlib import Path
 
 import pytest
 
 from ostraka.client import Client
-from tests.virtual.cluster import until
+from tests.virtual.cluster import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
 
@@ -61,3 +62,34 @@ def test_a_rotation_ends_only_after_the_old_key_is_out_of_use(operator):
         old.put("a", "2")
     assert "are revoked" in operator.do("init --finish-rotation shop")
     repeat(operator, "init --finish-rotation shop")
+
+
+def test_the_revoked_key_of_a_node_does_not_open_the_cluster_to_its_holder(operator):
+    first = found(operator)
+    leaked = operator.add_member("db2.example.com")
+    assert "remove it first" in operator.do("init --revoke n2", code=1)
+    operator.do("member remove n2")
+    assert leaked.process.wait(TIMEOUT) == 0
+    operator.forget(leaked)
+    leaked.lose_disk()
+    assert "is revoked" in operator.follow("init --revoke n4", "tls", renamed=("n4", "n2"))
+    repeat(operator, "init --revoke n2")
+    operator.do("init --renew")
+
+    operator.do("init --add-member db2.example.com")  # The old key is valid for the address of the new member.
+    leaked.start()
+    time.sleep(5)
+    assert not leaked.is_ready() and "was revoked" in first.output() + leaked.output()
+    leaked.kill()
+    operator.start("n3")
+
+
+def test_a_data_node_also_needs_a_new_key_of_root(operator):
+    found(operator)
+    node = operator.add_data_node("db2.example.com")
+    repeat(operator, "init --add-data-node db2.example.com")
+    operator.do("node remove d1")
+    assert node.process.wait(TIMEOUT) == 0
+    assert "--replace-key root" in operator.do("init --revoke d1", code=1)
+    operator.do("init --replace-key root")
+    repeat(operator, "init --revoke d1")

@@ -60,6 +60,7 @@ ELSEWHERE = (
     r"(kubernetes|helm-chart): (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart
     r"recovery: (old=|mv|recover \$old |backup restore --newest$)",  # tests/advice/procedures.toml
     r"members: (init --add-member|member|node drain)|membership: move-leader",  # tests/advice/procedures.toml
+    r"tls: init --revoke ",  # tests/advice/test_keys.py
     r"recovery: recover default.ostraka ",  # tests/backup/test_salvage.py
     r"cluster: curl",  # test_cluster_guide.py
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py

@@ -1,4 +1,4 @@
-"""Applies the revocation lists of a port to its connections: at their handshake, and for as long as they are open.
+"""Applies the revocations of a port to its connections: at their handshake, and for as long as they are open.
 
 Evidence: tests/server/connections/test_tls_clients.py, tests/transport/peers/test_tls_between_members.py.
 """
@@ -6,29 +6,29 @@ Evidence: tests/server/connections/test_tls_clients.py, tests/transport/peers/te
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable, Container, Sequence
+from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 
 if TYPE_CHECKING:
     import asyncio
-
-    from ostraka.transport.certificates.pem import CertificateId
 
 CHECK_INTERVAL = 1.0  # Seconds between two checks of the open connections.
 
 log = logging.getLogger("ostraka.tls")
 
+Id = TypeVar("Id")  # Identifies a certificate, or a key.
 
-class Revocations:
+
+class Revocations(Generic[Id]):
     """The open connections of one port, with the certificates that they rely on."""
 
-    def __init__(self, flag: str, revoked: Callable[[], frozenset[CertificateId]]) -> None:
-        """`revoked` returns the certificates in the current file of this flag."""
-        self._flag: Final = flag
+    def __init__(self, revoked: Callable[[], Container[Id]], reason: Callable[[Id], str]) -> None:
+        """`revoked` returns the ids that are revoked now. `reason` returns the refusal of one of them."""
         self._revoked: Final = revoked
-        self._chains: Final[dict[asyncio.Transport, Sequence[CertificateId]]] = {}  # A timer runs while it has any.
+        self._reason: Final = reason
+        self._chains: Final[dict[asyncio.Transport, Sequence[Id]]] = {}  # A timer runs while it has any.
 
-    def admit(self, transport: asyncio.BaseTransport, chain: Sequence[CertificateId]) -> str:
+    def admit(self, transport: asyncio.BaseTransport, chain: Sequence[Id]) -> str:
         """The reason to refuse a connection with this chain of certificates; "" if it may stay until a revocation."""
         reason = self._find_revoked(chain, self._revoked())
         if not reason:
@@ -48,8 +48,8 @@ class Revocations:
         for transport, chain in list(self._chains.items()):
             if transport.is_closing():
                 del self._chains[transport]
-            elif not revoked.isdisjoint(chain):
-                reasons.add(self._find_revoked(chain, revoked))
+            elif reason := self._find_revoked(chain, revoked):
+                reasons.add(reason)
                 del self._chains[transport]
                 transport.abort()  # `close` would still send the data that waits.
         for reason in sorted(reasons):
@@ -57,8 +57,5 @@ class Revocations:
         if self._chains:
             self._check_later()
 
-    def _find_revoked(self, chain: Sequence[CertificateId], revoked: frozenset[CertificateId]) -> str:
-        for issuer, serial in chain:
-            if (issuer, serial) in revoked:
-                return f"the certificate with the serial number {serial:x} was revoked ({self._flag})"
-        return ""
+    def _find_revoked(self, chain: Sequence[Id], revoked: Container[Id]) -> str:
+        return next((self._reason(certificate) for certificate in chain if certificate in revoked), "")

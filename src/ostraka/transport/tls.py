@@ -13,7 +13,7 @@ from __future__ import annotations
 import ipaddress
 import logging
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -35,6 +35,7 @@ TLS13_SUITES: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_
 """Cipher suites of TLS 1.3, which are always allowed, as in Go."""
 ALPN: Final = ("h2", "http/1.1")
 """Protocols of the clients' port, in order of preference. A reverse proxy offers both, and needs `h2` for gRPC."""
+_REVOKED_KEY: Final = "the key of the certificate was revoked (ostraka init --revoke)"
 
 # `pem` is imported where files are read, since its library takes longer to load than the rest of TLS.
 
@@ -215,7 +216,10 @@ class Credentials:
         # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.
         lists = [config.crl_file] if config.crl_file else []
         self._revoked: Final = Reloading("revocation lists", lists, self._read_revoked)
-        self._revocations: Final = Revocations(config.flag("crl-file"), self._revoked.current)
+        self._revocations: Final = Revocations(self._revoked.current, self._listed_as_revoked)
+        # Returns the revocations of `ostraka init`. They apply to peers: a client's key is checked with its user.
+        self.revoked_keys: Callable[[], Container[str]] = frozenset
+        self._key_revocations: Final = Revocations[str](self._current_revoked_keys, lambda _: _REVOKED_KEY)
         self._default_client: ssl.SSLContext | None = None  # Made only on demand, since the system's CAs load slowly.
         self._server: _ServerContext | None = None
         self._unverifying: ssl.SSLContext | None = None
@@ -275,7 +279,17 @@ class Credentials:
             return "the TLS session was resumed, so its certificates can't be checked: connect again"
         if config.crl_file and (reason := self._revocations.admit(transport, _verified_chain(connection))):
             return reason
+        checks_key = config.is_peer and config.requires_client_certs
+        if checks_key and (reason := self._key_revocations.admit(transport, _key_names(connection))):
+            return reason
         return self._find_wrong_name(transport.get_extra_info("peercert"))
+
+    def _current_revoked_keys(self) -> Container[str]:
+        return self.revoked_keys()
+
+    def _listed_as_revoked(self, certificate: pem.CertificateId) -> str:
+        _, serial = certificate
+        return f"the certificate with the serial number {serial:x} was revoked ({self.config.flag('crl-file')})"
 
     def _find_wrong_name(self, certificate: Certificate | None) -> str:
         config = self.config
@@ -489,6 +503,18 @@ def _as_pem(certificates: Sequence[pem.Certificate]) -> str:
     node could fail to reload its valid certificates.
     """
     return "".join(ssl.DER_cert_to_PEM_cert(certificate.data) for certificate in certificates)
+
+
+def _key_names(connection: Any) -> list[str]:
+    """The name of the other side's key. A certificate that only OpenSSL can read is not from `ostraka init`."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+
+    from ostraka.transport.certificates import pem
+
+    try:
+        return [pem.key_name(pem.parse_certificate(connection.getpeercert(binary_form=True) or b"").fields)]
+    except (ValueError, UnsupportedAlgorithm):
+        return []
 
 
 def _verified_chain(connection: Any) -> list[tuple[str, int]]:

@@ -13,7 +13,7 @@ from pathlib import Path, PureWindowsPath
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.cli.init import kubernetes, moving, users
+from ostraka.cli.init import kubernetes, moving, node_keys, users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS, hosts_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import (
@@ -95,6 +95,8 @@ def _change(options: argparse.Namespace, issuer: Issuer) -> list[str]:
         return _renew(options, issuer)
     if options.move:
         return moving.move(issuer, options.dir, options.move, options.to)
+    if options.revoke and (options.dir / options.revoke / node_keys.PEER_CERTIFICATE).exists():
+        return node_keys.revoke(issuer, options.dir / options.revoke)
     if options.rotate_key:
         users.rotate(issuer, options.dir, options.rotate_key)
     elif options.finish_rotation:
@@ -143,7 +145,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     task.add_argument("--rotate-key", type=_name, metavar="NAME", help="give a user a new key; the old ones still work")
     task.add_argument("--finish-rotation", type=_name, metavar="NAME", help="revoke the keys from before --rotate-key")
     task.add_argument("--replace-key", type=_name, metavar="NAME", help="for a leaked key: do both steps at once")
-    task.add_argument("--revoke", type=_user, metavar="NAME", help="revoke all keys of a user")
+    task.add_argument("--revoke", type=_user, metavar="NAME", help="revoke all keys of a user, or a removed node's")
     task.add_argument("--move", type=_name, metavar="NODE", help="change a node's files for the address in --to")
     task.add_argument("--renew", action="store_true", help="renew the certificates in all folders; the keys stay")
     parser.add_argument("--dir", type=path_argument, default="cluster", help="parent of the folders; default: cluster")
@@ -285,7 +287,7 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
     if not any(address.peer_url in member.peerURLs and not member.name for member in members):
         request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
         members = client.call("/etcdserverpb.Cluster/MemberAdd", request).members
-    elif folder := _folder_at(options.dir, address):
+    elif (folder := _folder_at(options.dir, address)) and not node_keys.is_revoked(issuer, folder):
         print(f"The member at {address.client_url} is added already, and has not started; nothing was changed.")
         _finish_addition(folder, address, members)
         return

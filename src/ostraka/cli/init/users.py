@@ -189,7 +189,10 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
         print(f"Continuing without the cluster: {error}")
         endpoints, users = [], None
     if not (has_folder or issuer.owner(name) in issuer.revoked or name in (users or ())):
-        raise ConfigurationError(f"no user {name} is known: check the name, or start the cluster; nothing was done")
+        raise ConfigurationError(
+            f"no user {name} is known: check the name, or start the cluster; for the key of a node, use --revoke, "
+            f"with its peer.crt in {directory / name}; nothing was done"
+        )
     issuer = _next_generation(issuer, directory, name)
     if replaces:
         _write_key(issuer, directory, name, endpoints)
@@ -280,12 +283,19 @@ def _publish(client: Client, issuer: Issuer, *names: str) -> None:
     """Let the cluster refuse the revoked keys of these users, and record their rotations."""
     owners = list(map(issuer.owner, names))
     revoked = {owner: issuer.revoked.get(owner, 0) for owner in (*owners, *map(revocations.newest, owners))}
-    for role in revocations.missing_roles(revoked, _roles(client)):
+    publish_records(client, revoked)
+
+
+def publish_records(client: Client, revoked: revocations.Minimums) -> bool:
+    """Give the cluster these revocations. Returns True if it lacked one."""
+    missing = revocations.missing_roles(revoked, _roles(client))
+    for role in missing:
         try:
             client.call(f"{_AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=role))
         except Refused:
             if role not in _roles(client):  # A member may have been faster.
                 raise
+    return bool(missing)
 
 
 def _require_version(client: Client) -> Any:

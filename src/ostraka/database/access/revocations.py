@@ -9,6 +9,8 @@ Minimums only grow, and each holder merges those that it meets. The holders are:
 A rotation issues a key above the minimum, and raises the minimum later. The holders record that generation in the same
 way, under the name `newest(owner)`.
 
+A node's key is recorded under its hash, since the clusters of one CA have nodes with the same names.
+
 An *owner* is a certificate's subject together with its issuer. A user's *mark* is a revocation counter: see `marks`.
 
 Design:   docs/decisions/0065-the-authority-outlives-a-cluster.md.

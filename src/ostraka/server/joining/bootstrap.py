@@ -30,6 +30,7 @@ from ostraka.storage.log import hard_state
 from ostraka.system.files import open_file
 from ostraka.text import shell_word
 from ostraka.transport import clocks
+from ostraka.transport.certificates.revoked_keys import read_revoked
 from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import PeerRefusal, ask_roster
@@ -139,7 +140,11 @@ def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) 
         directory = config.data_dir / "fixtures" / ("peer" if tls.is_peer else "client")
         hosts = {endpoint(url)[0] for url in urls if url.startswith("https://")}
         tls = with_generated_certificate(tls, directory, hosts.difference(ALL_ADDRESSES))
-    return Credentials(tls)
+    credentials = Credentials(tls)
+    if tls.is_peer and tls.trusted_ca_file is not None:
+        revoked = read_revoked(tls.trusted_ca_file.parent)  # Until the node knows those of its cluster.
+        credentials.revoked_keys = lambda: revoked
+    return credentials
 
 
 def load_client_credentials(config: ServerConfig) -> Credentials | None:

@@ -7,6 +7,7 @@ be in the same file as their key. OpenSSL and Go refuse some of these files, or 
 from __future__ import annotations
 
 import base64
+import hashlib
 import os
 import re
 import ssl
@@ -19,7 +20,13 @@ from typing import Final, NamedTuple
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    load_pem_private_key,
+)
 
 from ostraka.errors import ConfigurationError
 from ostraka.text import NotText, decode_text
@@ -60,6 +67,12 @@ def parse_certificate(data: bytes) -> Certificate:
     serial_number = int.from_bytes(data[start : start + match[1][0]], signed=True)
     accepted = data if serial_number > 0 else data[:start] + b"\x01" + data[start + 1 :]
     return Certificate(data, serial_number, x509.load_der_x509_certificate(accepted))
+
+
+def key_name(certificate: x509.Certificate) -> str:
+    """The name under which a node's key is revoked: see `database.access.revocations`. A renewal keeps it."""
+    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return f"key-{hashlib.sha256(key).hexdigest()[:32]}@peers"
 
 
 def _name_key(name: x509.Name) -> str:

@@ -41,6 +41,11 @@ _AFTER_ALL_ENTRIES: Final[Index] = 1 << 62
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
+def next_growth(size: int) -> int:
+    """The size at which `on_growth` is called again."""
+    return size + max(size // 4, MIN_GROWTH_BYTES)
+
+
 class DurableLog:
     """Saves the records of the replicas, and sends their messages once these records are durable."""
 
@@ -193,7 +198,7 @@ class DurableLog:
             return
         written = self.wal.written
         if written >= self._growth_due:
-            self._growth_due = written + max(written // 4, MIN_GROWTH_BYTES)
+            self._growth_due = next_growth(written)
             self.on_growth()
         self._durable_mark_due = True
         self._durable = sequence

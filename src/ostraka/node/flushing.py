@@ -11,9 +11,10 @@ from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
-from ostraka.node.basics.flush_policy import COMMIT_INTERVAL
+from ostraka.node.basics.flush_policy import COMMIT_INTERVAL, ROW_BYTES_PER_BYTE
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
+from ostraka.node.durable_log import MIN_GROWTH_BYTES, next_growth
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait
@@ -28,6 +29,8 @@ class Flusher:
         self._own_log: Final = own_log
         self._to_commit: dict[GroupId, Driver] = {}
         self._flushed_at: Instant = 0
+        self.on_growth: Callable[[], None] = lambda: None  # Called at each new peak of `Store.replay_size`.
+        self._growth_due = MIN_GROWTH_BYTES
 
     def start(self, now: Instant) -> None:
         """Begin the first interval between two flushes."""
@@ -44,6 +47,13 @@ class Flusher:
         drivers, self._to_commit = self._to_commit, {}
         for driver in drivers.values():
             self._host.attempt(driver.commit_table)
+        self._host.attempt(self._report_growth)
+
+    def _report_growth(self) -> None:
+        size = self._host.store.replay_size()
+        if size >= self._growth_due:
+            self._growth_due = next_growth(size)
+            self.on_growth()
 
     def flush(self, done: Callable[[], None]) -> None:
         """Make all tables durable as they are now; `done` is called unless that fails. Raises StorageError."""
@@ -73,6 +83,7 @@ class Flusher:
         """Flush if the applied changes have reached a limit of the policy."""
         drivers, policy = self._host.drivers.values(), self._host.flush_policy
         unflushed = sum(driver.unflushed_bytes for driver in drivers)
+        unflushed = max(unflushed, self._host.store.replay_size() // ROW_BYTES_PER_BYTE)
         behind = any(driver.flushed < driver.applied for driver in drivers)
         work = sum(driver.unflushed_time for driver in drivers)
         late = now - self._flushed_at >= policy.flush_interval or work >= policy.flush_time

@@ -54,7 +54,7 @@ class Scene:
     def exist(self) -> bool:
         return self.has_reserve
 
-    def keep(self) -> None:
+    def keep(self, replay_size: int) -> None:
         self.has_reserve = True
 
     def release(self) -> None:
@@ -331,10 +331,17 @@ def test_the_reserve_grows_with_the_data_and_survives_a_failure(tmp_path: Path, 
     assert reserve_after("table/rows", 4 << 20) == 16
 
 
+@pytest.mark.parametrize(("folder", "mebibytes"), [("table", 8), ("only the log", 4)])
+def test_the_reserve_counts_the_rows_that_are_only_in_memory(tmp_path: Path, folder, mebibytes):
+    (tmp_path / folder).mkdir()
+    disk_space.keep_reserve(tmp_path, replay_size=1 << 20)
+    assert (tmp_path / disk_space.RESERVE_FILE).stat().st_size == mebibytes << 20
+
+
 @pytest.mark.parametrize(("free", "grows"), [(MIN_FREE_BYTES, True), (MIN_FREE_BYTES - 1, False)])
 def test_the_reserve_follows_the_log_between_two_checks(free, grows):
     scene, kept = Scene(), []
-    scene.free, scene.keep = free, lambda: kept.append(True)
+    scene.free, scene.keep = free, kept.append
     scene.world.member.host.log.on_growth()
     assert bool(kept) == grows
 

@@ -12,6 +12,9 @@ from ostraka.storage.log.wal import SEGMENT_SIZE
 COMMIT_INTERVAL: Final[Duration] = 10 * MILLISECOND
 """Longest delay before applied changes are written to the store."""
 
+ROW_BYTES_PER_BYTE: Final = 2
+"""Bytes of rows that count as one byte of requests: a put writes the current value and its copy in the history."""
+
 SEGMENTS_PER_VOLUME: Final = 64
 """Size of a volume below 4 GiB in segments of the log, which always keeps a few."""
 
@@ -19,7 +22,8 @@ SEGMENTS_PER_VOLUME: Final = 64
 class FlushPolicy(msgspec.Struct, frozen=True):
     """Limits after which the store is flushed to files, so that a restart replays less."""
 
-    # Size of the requests applied since the last flush. Their rows are up to twice as large, and fit a memtable.
+    # Size of the requests applied since the last flush. A request counts with its rows if it is much smaller than they
+    # are, as one that repeats a value is. So the rows fit a memtable, and the disk's reserve.
     flush_bytes: int = 16 << 20
     flush_interval: Duration = 30 * SECOND
     # Time of applying requests since the last flush. A compaction or a large deletion takes long, but has few bytes.

@@ -49,10 +49,11 @@ RESERVE_BYTES: Final = 96 << 20
 RESERVE_STEP_BYTES: Final = 4 << 20
 """The reserve file begins with this size, and grows by multiples of it."""
 RESERVE_PER_BYTE: Final = 6
-"""Bytes of the reserve for each byte of log and table.
+"""Bytes of the reserve for each byte of log and table. The table counts with its rows that are only in memory.
 
-A start copies the log's last segment, and flushes rows of up to twice the log's size. Then a rewrite needs twice the
-size of the table. The rest is for deletions, and for the writes since the reserve last grew."""
+A start copies the log's last segment, and writes these rows again. The log does not show their size, since a short
+entry may copy a large value. Then a rewrite needs twice the size of the table. The rest is for deletions, and for the
+writes since the reserve last grew."""
 RESERVE_FILE: Final = "reserve"
 FULL_SCALE_BYTES: Final = 1 << 30
 """Volume size in bytes below which the sizes above are reduced."""
@@ -89,9 +90,9 @@ class Reserves:
     def exist(self) -> bool:
         return all((directory / RESERVE_FILE).exists() for directory in self._directories)
 
-    def keep(self) -> None:
+    def keep(self, replay_size: int) -> None:
         for directory in self._directories:
-            self._run(partial(keep_reserve, directory))
+            self._run(partial(keep_reserve, directory, replay_size))
 
     def release(self) -> None:
         for directory in self._directories:
@@ -141,6 +142,7 @@ class DiskSpaceMonitor:
         self._member.host.free_disk_bytes = lambda: self._free() - self._recovered_free
         self._member.host.disk_margin = self._recovered_free
         self._member.host.log.on_growth = self._grow_reserve
+        self._member.host.flusher.on_growth = self._grow_reserve
         self._member.space.on_quota_reached.append(self._check_request)
         self._task.start()
 
@@ -277,7 +279,7 @@ class DiskSpaceMonitor:
         for checked in self.on_checked:
             checked(reason != "")
         if not reason and not is_low:
-            self._reserves.keep()
+            self._reserves.keep(member.host.store.replay_size())
         else:
             self._grow_reserve()
         if member.group.snapshots.guard.lacks_space:
@@ -289,7 +291,7 @@ class DiskSpaceMonitor:
     def _grow_reserve(self) -> None:
         """Let the reserve follow the data while puts are accepted. The disk may be full before the next check."""
         if self._reserves.exist() and self._free() >= self.min_free:
-            self._reserves.keep()
+            self._reserves.keep(self._member.host.store.replay_size())
 
     def _is_mostly_dead(self) -> bool:
         """True if a rewrite would free more than it writes. RocksDB alone keeps deleted rows while no writes come."""
@@ -425,13 +427,13 @@ def _max_reserve_bytes(directory: Path) -> int:
     return int(RESERVE_BYTES * volume_scale(directory))
 
 
-def _reserve_bytes(directory: Path) -> int:
-    """The size of the reserve for the current data. Raises OSError."""
+def _reserve_bytes(directory: Path, replay_size: int = 0) -> int:
+    """The size of the reserve for the current data. See `Store.replay_size`. Raises OSError."""
     size = 0
     for segment in log_directory(directory).glob("wal-*"):
         size += _file_bytes(segment)
     with suppress(FileNotFoundError):  # A directory of `--wal-dir` has no table.
-        size += directory_size(directory / STORE_DIRECTORY)
+        size += directory_size(directory / STORE_DIRECTORY) + replay_size
     steps = RESERVE_PER_BYTE * size // RESERVE_STEP_BYTES + 1
     return min(steps * RESERVE_STEP_BYTES, _max_reserve_bytes(directory))
 
@@ -443,12 +445,12 @@ def _file_bytes(path: Path) -> int:
         return 0
 
 
-def keep_reserve(directory: Path) -> None:
+def keep_reserve(directory: Path, replay_size: int = 0) -> None:
     """Create the reserve file, or let it grow with the data. After a failure, the next check tries again."""
     path = directory / RESERVE_FILE
     with suppress(OSError):
         before = _file_bytes(path)
-        if before < _max_reserve_bytes(directory) and before < (size := _reserve_bytes(directory)):
+        if before < _max_reserve_bytes(directory) and before < (size := _reserve_bytes(directory, replay_size)):
             _extend_reserve(path, before, size)
 
 

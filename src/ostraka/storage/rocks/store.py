@@ -282,6 +282,9 @@ class RocksStore(RocksReader):
         # The memtables have a minimum size, and RocksDB may flush them automatically.
         return min(self._written - self._flushed, self._rewriting.unflushed())
 
+    def replay_size(self) -> int:
+        return self.unflushed_size()
+
     def stalled(self) -> bool:
         if not self._has_space:
             self._has_space = self._rewriting.unflushed() <= self._most_unflushed and not self._rewriting.is_behind()

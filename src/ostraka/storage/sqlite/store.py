@@ -178,6 +178,9 @@ class SqliteStore(SqliteReader):
     def unflushed_size(self) -> int:
         return 0  # `live_size` includes them.
 
+    def replay_size(self) -> int:
+        return self._unwritten_bytes()
+
     def stalled(self) -> bool:
         return self._writer.failure is None and self._unwritten_bytes() > (_MAX_WAITING_SAVES + 1) * self._save_bytes
 

@@ -98,6 +98,9 @@ class MemoryStore:
     def unflushed_size(self) -> int:
         return 0  # `live_size` includes them.
 
+    def replay_size(self) -> int:
+        return 0  # It needs no disk space.
+
     def stalled(self) -> bool:
         return False
 

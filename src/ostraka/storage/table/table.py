@@ -120,6 +120,9 @@ class Store(Backing, Protocol):
     def unflushed_size(self) -> int:
         """Approximate size in bytes of the commits that are in no file yet."""
 
+    def replay_size(self) -> int:
+        """Approximate size in bytes of the commits that a start would write again after a crash now."""
+
     def stalled(self) -> bool:
         """True if so much data waits to be flushed, or on a very small disk to be compacted, that writes should wait.
 

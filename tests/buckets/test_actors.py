@@ -153,6 +153,7 @@ def test_an_owner_that_leaves_spends_no_rights_after_its_handover():
     leaving, *staying = owners(cluster, b"key")
     change(cluster, leaving, Add(10))
     others = sorted(cluster.members.keys() - {leaving})
+    cluster.members[leaving].replica.peers.avoided = frozenset(others)  # So it would rather coordinate than forward.
     cluster.change_ring(others)
     assert cluster.run(30, cluster.finish_ring_change)
     cluster.divide([leaving], others, noticed=False)

@@ -278,6 +278,7 @@ def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry(meanwhile):
     cluster = ready(4, bucket(COUNTER, 1, 1, 1))
     former = owners(cluster, b"key")[0]
     others = sorted(cluster.members.keys() - {former})
+    cluster.members[former].replica.peers.avoided = frozenset(others)  # So it coordinates, although it is leaving.
     cluster.change_ring(others)
     cluster.run(5)
     cluster.divide([former], others, noticed=False)
@@ -306,6 +307,7 @@ def with_a_former_owner(kind):
     cluster.ask(1, Change(1, b"key", Add(1)) if kind is COUNTER else add(b"earlier"))
     former = owners(cluster, b"key")[0]
     others = sorted(cluster.members.keys() - {former})
+    cluster.members[former].replica.peers.avoided = frozenset(others)  # So it coordinates, although it is leaving.
     cluster.change_ring(others)
     cluster.run(5)
     cluster.ask(former, Change(1, b"key", Add(1)) if kind is COUNTER else add(b"earlier"))

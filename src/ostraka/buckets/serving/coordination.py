@@ -1,5 +1,8 @@
 """Coordination of clients' requests: by this replica if it owns the key, otherwise by an owner.
 
+An owner that is leaving prefers one that stays. A write that it has not completed at the end of the ring's change
+would have an unknown outcome, and no retry could clear that up: see `handover`.
+
 If no owner can be reached, and the bucket has sloppy quorums, another member stands in: see `stand_ins`.
 """
 
@@ -12,7 +15,7 @@ from typing import Final
 import msgspec
 
 from ostraka.buckets.messages import Beat, Forward, Forwarded, Row
-from ostraka.buckets.placement import PARTITIONS, partition_of
+from ostraka.buckets.placement import PARTITIONS, Owners, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import (
     BucketReply,
@@ -91,7 +94,8 @@ def handle(
     owners = replica.owners(bucket, partition)
     if bucket.available and _needs_strict_quorum(bucket, request):
         bucket = bucket.with_strict_quorums()
-    if writing.may_coordinate(replica, bucket, partition, request):
+    passes_on = not forwarded and _prefers_another_owner(replica, owners)
+    if writing.may_coordinate(replica, bucket, partition, request) and not passes_on:
         if bucket.has_stand_ins and not isinstance(request, Scan):
             for hint in _hints_for(replica, request, forwarded):
                 replica.data.absorb_hint(bucket.number, request.key, hint)
@@ -112,6 +116,18 @@ def handle(
             request = msgspec.structs.replace(request, request=name)
         task = _Forwarding(replica, bucket, partition, request, wall_clock, reply, token)
         replica.tasks.begin(task, replica.now)
+
+
+def _rank(replica: BucketReplica, owners: Owners, node: NodeId) -> tuple[bool, bool, bool, bool]:
+    """Unreachable, stopping, degraded and leaving owners are asked last."""
+    peers = replica.peers
+    is_stopping = peers.incarnations.get(node) == 0
+    return not replica.is_reachable(node), is_stopping, node in peers.avoided, node not in owners.now
+
+
+def _prefers_another_owner(replica: BucketReplica, owners: Owners) -> bool:
+    """True if this replica is leaving the owners, and one that stays is healthy."""
+    return replica.id not in owners.now and not all(any(_rank(replica, owners, node)) for node in owners.before)
 
 
 def _hints_for(replica: BucketReplica, request: Get | Change, forwarded: Forward | None) -> list[Row]:
@@ -261,17 +277,13 @@ class _Forwarding(BucketTask):
         self._allows_stand_in: Final = bucket.works_without_owners and not self._needs_owner and not request.min_owners
         self._owners: Final = replica.owners(bucket, partition)
         self._candidates = sorted(
-            [coordinator for coordinator in self._owners.coordinators if coordinator != replica.id], key=self._rank
+            [coordinator for coordinator in self._owners.coordinators if coordinator != replica.id],
+            key=partial(_rank, replica, self._owners),
         )
         self._seeks_stand_in = False  # True once the candidates are stand-ins.
         self._sent = 0
         self._asked: NodeId = 0
         self._incarnation: Count = 0  # `Forward.life` in the last message.
-
-    def _rank(self, node: NodeId) -> tuple[bool, bool, bool]:
-        """Unreachable, stopping and degraded owners are asked last."""
-        peers = self._replica.peers
-        return not self._replica.is_reachable(node), peers.incarnations.get(node) == 0, node in peers.avoided
 
     def on_due(self) -> None:
         """Try the next owner, or give up on the owners."""

@@ -217,6 +217,11 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_data_node and self.retention.only_when_full and not self.retention.max_age
 
     @property
+    def bars_removed(self) -> bool:
+        """True if a member that is removed here can't return by `auto_join`. With `rejoin_id`, that decides instead."""
+        return self.auto_join and not self.rejoin_id
+
+    @property
     def may_rejoin(self) -> bool:
         """True if `rejoin_id` applies: this node would join automatically if it were empty."""
         return bool(self.rejoin_id) and self.process == 1 and (self.auto_join or self.is_data_node)

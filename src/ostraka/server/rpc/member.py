@@ -104,15 +104,13 @@ class Member:
         self._why_unready: Final = why_unready
         self.is_bootstrapping = is_bootstrapping  # True until `backup.auto_restore` has ended.
         self.request_timeout: Final = config.request_timeout()
-        # Streams that require a leader end after this time without one.
-        self.leader_timeout: Final = 3 * config.settings.election_timeout
+        self.leader_timeout: Final = 3 * config.settings.election_timeout  # For streams that require a leader.
         self.max_request_bytes: Final = config.max_request_bytes
         self.max_message_bytes: Final = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.max_txn_ops: Final = config.max_txn_ops
         self.max_learners = config.max_learners
         self.checks_additions = config.strict_reconfig_check  # A member is added only while enough are connected.
-        # True if a member that is removed here can't return by `--auto-join`. With `--rejoin-id`, that decides instead.
-        self.bars_removed: Final = config.auto_join and not config.rejoin_id
+        self.bars_removed: Final = config.bars_removed
         self.page_cache_bytes = page_cache_bytes  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
         self.space: Final = space
         self.access: Final = AccessControl(host, group)

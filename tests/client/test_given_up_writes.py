@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, Put, Version
+from ostraka.client.connections.channel import Channel
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.kv import COMMIT, PUT, TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW
@@ -23,7 +24,10 @@ from ostraka.errors import (
     SessionExpired,
     Unavailable,
 )
+from ostraka.transport.http2 import Status
+from ostraka.transport.http2.client import Outcome
 from tests.client.conftest import ON_ETCD, create_keyspace
+from tests.client.scripted import Server, put_done
 from tests.conftest import CONSENSUS
 from tests.virtual.cluster import virtual_cluster
 
@@ -156,6 +160,65 @@ async def test_a_later_write_does_not_wait_for_a_slow_earlier_one(endpoint, keys
         await slow
         assert (await client.get("k")).value == b"new"
         assert network.paths[TXN] == 1
+
+
+@on_ostraka
+async def test_the_writes_that_were_given_up_behind_a_slow_one_are_fenced_together(endpoint, keyspace):
+    async def unary_at_a_distance(*arguments, **options):
+        await asyncio.sleep(0.1)
+        return await network.unary(*arguments, **options)
+
+    async with AsyncClient(endpoint, keyspace=keyspace) as client:
+        network = Network(client)
+        slow = asyncio.create_task(client.put("other", "slow"))
+        await asyncio.sleep(0.1)
+        await cancel(asyncio.gather(*(client.put("k", "old") for _ in range(30))))
+        client._calls.unary = unary_at_a_distance
+        await client.put("k", "new", timeout=2)
+        await network.deliver_old()
+        network.lets_slow_pass.set()
+        await slow
+        assert (await client.get("k")).value == b"new"
+
+
+@pytest.fixture
+def lose_reply(monkeypatch):
+    """A list of methods. The next call of each is executed, but its reply is lost."""
+    paths, unary = [], Channel.unary
+
+    async def lossy_unary(channel, path, *arguments):
+        outcome = await unary(channel, path, *arguments)
+        if path not in paths:
+            return outcome
+        paths.remove(path)
+        return Outcome(Status.UNAVAILABLE, "the connection ended")
+
+    monkeypatch.setattr(Channel, "unary", lossy_unary)
+    return paths
+
+
+@on_ostraka
+@pytest.mark.parametrize(("kind", "fence"), [("put", TXN), ("commit", TXN), ("commit", COMMIT)])
+async def test_a_fence_whose_reply_is_lost_costs_no_error(endpoint, lose_reply, kind, fence):
+    """These fences succeed by a refusal, which leaves the outcome of their first attempts unknown."""
+    async with AsyncClient(endpoint) as client:
+        network = Network(client)
+        slow = asyncio.create_task(WRITES[kind](client, "slow"))
+        await asyncio.sleep(0.1)
+        await cancel(WRITES[kind](client, "old"))
+        await network.deliver_old()
+        lose_reply.append(fence)
+        await client.put("k", "new")
+        assert not lose_reply
+        network.lets_slow_pass.set()
+        await slow
+
+
+async def test_a_lost_reply_costs_no_error_at_a_server_without_sessions(lose_reply):
+    lose_reply.append(REGISTER)
+    async with Server(put=put_done) as server, AsyncClient(server.endpoint) as client:
+        await client.put("k")
+    assert not lose_reply and len(server.calls) == 1
 
 
 @on_ostraka

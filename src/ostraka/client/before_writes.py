@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.calls import Calls, last_start
 from ostraka.client.connections.inline import loop_time
-from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.connections.outcomes import is_retryable, is_temporary
 from ostraka.client.connections.shared_member import describe_process
-from ostraka.errors import NotExecuted, Unavailable
+from ostraka.errors import NotExecuted, OutcomeUnknown, Unavailable
 
 NO_RESPONSE: Final = "no member has answered in time"
 BEHIND_OTHERS: Final = "earlier writes of this client have not ended in time"
@@ -47,7 +47,10 @@ class _Run:
 
 
 class SharedStep:
-    """A request that concurrent writes need, such as a registration. One of them makes it, and the others wait."""
+    """A request that concurrent writes need, such as a registration. One of them makes it, and the others wait.
+
+    It may be executed any number of times.
+    """
 
     def __init__(self, calls: Calls) -> None:
         self._calls: Final = calls
@@ -69,7 +72,7 @@ class SharedStep:
     async def _run(self, step: Callable[[float], Awaitable[None]], deadline: float) -> None:
         self._pending = run = _Run(deadline, asyncio.Event())
         try:
-            await step(deadline)
+            await self._until_known(step, deadline)
         except NotExecuted as error:
             if not is_temporary(error) or (loop_time() < deadline and not self._is_connected()):
                 run.error = type(error)(str(error))  # Without the traceback, which refers to `run`.
@@ -77,6 +80,20 @@ class SharedStep:
         finally:
             self._pending = None
             run.ended.set()
+
+    async def _until_known(self, step: Callable[[float], Awaitable[None]], deadline: float) -> None:
+        """Run the step until its outcome is known. Raises NotExecuted.
+
+        After a lost reply, a call reports a refusal as an unknown outcome, even long before its deadline. But a refusal
+        can be the answer that the step needs, such as "this number is used". A new call gets it.
+        """
+        last_retry = last_start(deadline, deadline - loop_time())
+        while True:
+            try:
+                return await step(deadline)
+            except OutcomeUnknown as error:
+                if not is_retryable(error) or loop_time() >= last_retry:
+                    raise not_sent(self._calls, NO_RESPONSE) from error
 
     def _is_connected(self) -> bool:
         return any(endpoint.connected for endpoint in self._calls.endpoints.each)

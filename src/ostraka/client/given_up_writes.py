@@ -13,18 +13,18 @@ Evidence: tests/client/test_given_up_writes.py. Reasons: docs/decisions/0098-wri
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
-from ostraka.client.before_writes import BEHIND_OTHERS, NO_RESPONSE, SharedStep, not_sent, seconds_until, wait_until
+from ostraka.client.before_writes import BEHIND_OTHERS, SharedStep, seconds_until, wait_until
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.kv import COMMIT, TXN
-from ostraka.errors import NotExecuted, OutcomeUnknown, PermissionDenied, SessionExpired
+from ostraka.errors import NotExecuted, PermissionDenied, SessionExpired
 
 if TYPE_CHECKING:
     from ostraka.client.session import ClusterSession
@@ -86,7 +86,7 @@ class GivenUpWrites:
         forks.reset_if_forked()
         has_waited = False
         while (session := self._next_to_fence(own)) is not None or self._commits:
-            step = self._fence_commits if session is None else partial(self._fence_last, session)
+            step = self._fence_commits if session is None else partial(self._fence_session, session)
             await self._fencing.run_or_wait(step, deadline)
             has_waited = True
         return has_waited
@@ -97,11 +97,16 @@ class GivenUpWrites:
                 return session
         return None
 
-    async def _fence_last(self, session: ClusterSession, deadline: float) -> None:
-        """Fence the write with the highest number, and all acknowledged ones."""
-        last, key = max(self.by_session[session].items())
-        number = last  # While an earlier write is pending, `acked` can't reach this number. So it is used up.
-        if last <= session.acked:
+    async def _fence_session(self, session: ClusterSession, deadline: float) -> None:
+        """Each write above `acked` needs its own fence. Otherwise one is enough."""
+        keys = self.by_session.get(session, {})
+        numbers = [number for number in keys if number > session.acked] or sorted(keys)[-1:]
+        await _run_together(self._fence_write(session, number, keys[number], deadline) for number in numbers)
+
+    async def _fence_write(self, session: ClusterSession, given_up: int, key: bytes, deadline: float) -> None:
+        """Fence the write with the number `given_up`, and all acknowledged ones."""
+        number = given_up  # While an earlier write is pending, `acked` can't reach this number. So it is used up.
+        if given_up <= session.acked:
             number, _ = session.begin_request()
             session.end_request(number)
         acked = min(session.acked, number - 1)
@@ -112,22 +117,17 @@ class GivenUpWrites:
             )
         except (SessionExpired, PermissionDenied):
             pass  # These are answers of the session.
-        except OutcomeUnknown as error:
-            raise not_sent(self._calls, NO_RESPONSE) from error
         except NotExecuted as error:
-            if number != last:
+            if number != given_up:
                 raise
             if _NUMBER_USED not in str(error):  # A refusal may be a member's, or the stored reply to the write.
-                await wait_until(self._calls, deadline, partial(session.wait_until_acked, last), BEHIND_OTHERS)
+                await wait_until(self._calls, deadline, partial(session.wait_until_acked, given_up), BEHIND_OTHERS)
                 return
         self.forget(session, number, acked)
 
     async def _fence_commits(self, deadline: float) -> None:
         commits = islice(self._commits.copy().items(), MAX_COMMIT_FENCES)
-        fences = [self._fence_commit(commit_id, key, deadline) for commit_id, key in commits]
-        for error in await asyncio.gather(*fences, return_exceptions=True):
-            if error is not None:
-                raise error
+        await _run_together(self._fence_commit(commit_id, key, deadline) for commit_id, key in commits)
 
     async def _fence_commit(self, commit_id: bytes, key: bytes, deadline: float) -> None:
         """Use up the id with a commit that deletes an empty range. One without writes would not be recorded."""
@@ -138,12 +138,17 @@ class GivenUpWrites:
             await self._calls.unary(COMMIT, request, seconds, repeatable=True, retries_overloaded=False)
         except PermissionDenied:
             pass  # The keyspace makes sure that it denies the earlier commit, too.
-        except OutcomeUnknown as error:
-            raise not_sent(self._calls, NO_RESPONSE) from error
         except NotExecuted as error:
             if _NOT_SHARDED not in str(error):
                 raise
         del self._commits[commit_id]
+
+
+async def _run_together(fences: Iterable[Awaitable[None]]) -> None:
+    """Wait until all have ended, and raise the first one's error."""
+    for error in await asyncio.gather(*fences, return_exceptions=True):
+        if error is not None:
+            raise error
 
 
 def no_change(key: bytes) -> etcd.TxnRequest:

@@ -34,6 +34,7 @@ from ostraka.mirror.clusters import Target
 from ostraka.server.process.server import Server
 from tests.backup.etcd_tools import TOOLS
 from tests.backup.minio import running_minio
+from tests.process.security.secured import without_backups
 from tests.server import machines
 from tests.timeouts import WHILE_STARTING
 
@@ -250,8 +251,8 @@ async def test_a_new_cluster_of_init_takes_the_users_of_the_backup(old, tmp_path
     [at] = choose_addresses(1)
     assert main(["init", f"{at.host}:{at.client}", f"--dir={tmp_path}/new"]) == 0
     config = tmp_path / "new/admin/client.yaml"
-    flags = [f"--config-file={tmp_path}/new/n1/ostraka.yaml", f"--listen-peer-urls=https://{at.host}:{at.peer}"]
-    flags.append("--backup-dir=")  # The process of a scheduled backup could end after the loop, which must reap it.
+    # The process of a scheduled backup could end after the loop, which must reap it.
+    flags = [without_backups(tmp_path / "new/n1"), f"--listen-peer-urls=https://{at.host}:{at.peer}"]
     server = Server(asyncio.get_running_loop(), configure(flags, {})[0])
     running = asyncio.create_task(server.run())
     try:

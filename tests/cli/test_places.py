@@ -23,7 +23,7 @@ def fill(directory):
         node.client().put("key", "value")
 
 
-def config_of(*flags, file="", **variables):
+def config_of(*flags, file="name: default", **variables):
     path = Path("../ostraka.yaml").resolve()
     path.write_text(file)
     return configure([f"--config-file={path}", *flags], variables)[0]
@@ -108,13 +108,53 @@ def test_a_relative_directory_in_a_file_serves_only_where_it_has_data(monkeypatc
             config_of(file=file)
 
 
-@pytest.mark.parametrize("flag", ["--data-dir=", "--config-file="])
-def test_a_flag_without_its_path_begins_no_database_in_the_working_directory(flag):
-    with pytest.raises(ConfigurationError, match="has no value"):
-        config_of(flag)
-    assert config_of(flag, "--data-dir=data").data_dir == Path("data")
+@pytest.mark.parametrize("name", ["data-dir", "config-file", "backup-dir", "audit-log", "join"])
+def test_a_setting_without_its_value_begins_no_database(name):
+    variable = f"OSTRAKA_{name.upper().replace('-', '_')}"
+    for flags, variables in (([f"--{name}", ""], {}), ([f"--{name}="], {}), ([], {variable: ""})):
+        with pytest.raises(ConfigurationError, match="has no value"):
+            configure(flags, {"OSTRAKA_DEFAULT_NAME": "default"} | variables)
     fill("default.ostraka")
-    assert served(flag) == b"value"
+    assert served(f"--{name}=") == b"value" and config_of(f"--{name}=").doubts
+
+
+@pytest.mark.parametrize("file", ["", "# name: n1", "name: n1\nbackup-dir:", "name: n1\naudit-log: ''"])
+def test_a_file_that_has_lost_its_values_begins_no_database(file):
+    with pytest.raises(ConfigurationError, match=r"has no (settings|value)"):
+        config_of("--data-dir=data", file=file)
+
+
+def test_empty_values_that_mean_something_are_accepted():
+    assert not config_of("--wal-dir=", file="data-dir:\nwal-dir:\naudit-log: null\nname: n1", ETCD_DATA_DIR="").doubts
+    assert config_of(file="backup-dir: /saved", OSTRAKA_BACKUP_DIR="").backups.directory == "/saved"
+    assert config_of(file="name: n1\nbackup-dir:", OSTRAKA_BACKUP_DIR="/saved").unused_backup_dirs == ()
+
+
+@pytest.mark.parametrize("text", ["data  # fast disk", "data/ #fast", "$HOME/data", "/srv/${NAME}"])
+def test_no_database_begins_at_a_variable_with_a_comment_or_another_variable(text):
+    for variable in ("OSTRAKA_DATA_DIR", "ETCD_WAL_DIR", "OSTRAKA_BACKUP_DIR", "OSTRAKA_AUDIT_LOG"):
+        with pytest.raises(ConfigurationError, match=r"ends with a comment|only a shell"):
+            config_of(**{variable: text})
+    assert config_of(f"--data-dir={text}").data_dir == Path(text)
+
+
+@pytest.mark.parametrize("text", ["data  # fast disk", "data/ # fast disk"])
+def test_data_at_a_place_with_a_comment_is_not_left_behind(text):
+    fill(text)
+    assert served(OSTRAKA_DATA_DIR=text) == b"value"
+    with pytest.raises(ConfigurationError, match="move its files"):
+        config_of(OSTRAKA_DATA_DIR="data")
+
+
+@pytest.mark.parametrize("text", ["data ", "data\r", "~/data"])
+def test_a_program_begins_no_database_at_a_place_with_blanks_or_a_tilde(text):
+    with pytest.raises(ConfigurationError, match=r"remove the blanks|only a shell"):
+        ostraka.blocking.Node(data_dir=text)
+    assert not any(Path().iterdir())
+    fill(Path(text).absolute().with_name("other"))
+    Path(text).with_name("other").rename(text)
+    with ostraka.blocking.Node(data_dir=text) as node:
+        assert node.client().get("key").value == b"value"
 
 
 def test_typed_paths_and_the_default_of_etcd_may_be_relative():
@@ -136,7 +176,8 @@ def test_no_database_begins_at_a_place_with_blanks_or_a_tilde(text):
 
 
 def test_data_at_a_place_with_blanks_is_not_left_behind():
-    fill("data ")
+    fill("data")
+    Path("data").rename("data ")
     assert served(OSTRAKA_DATA_DIR="data ") == b"value"
     with pytest.raises(ConfigurationError, match="whose name has blanks"):
         config_of(OSTRAKA_DATA_DIR="data")

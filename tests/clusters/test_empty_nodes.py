@@ -16,7 +16,7 @@ from ostraka.server.joining import backup_search
 from ostraka.server.joining.waiting.rule import Search
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.process.security.secured import Nodes, address, client_at, init, run
+from tests.process.security.secured import Nodes, address, client_at, init, run, without_backups
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine")]
@@ -125,8 +125,10 @@ def test_an_empty_member_beside_backups_waits_for_one_of_the_commands_that_it_na
 def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, capfd):
     init(" ".join(address() for _ in ALL))
     alone = f"--initial-cluster=n2={config_of(N2).initial_advertise_peer_urls[0]}"
-    nodes.launch(N2, alone, "--backup-dir=")
+    settings = Path(N2, "ostraka.yaml").read_text()
+    nodes.launch(N2, alone, without_backups(N2))
     nodes.wait(N2)
+    Path(N2, "ostraka.yaml").write_text(settings)
     assert run("put key saved") == 0
     save_now(nodes, N2)
     lose(nodes, N2)

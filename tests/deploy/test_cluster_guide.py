@@ -27,7 +27,7 @@ pytestmark = pytest.mark.medium
 @pytest.mark.timeout(300)
 def test_a_member_has_the_documented_limits_and_answers_the_probe(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    with closing(Nodes("--backup-dir=")) as nodes:
+    with closing(Nodes(saves_backups=False)) as nodes:
         manual = Manual(nodes, capsys)
         manual.do(f"init {address()}")
         nodes.start("cluster/n1")
@@ -99,7 +99,7 @@ def test_the_server_accepts_the_examples_of_settings(page, tmp_path):
     examples = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
     assert examples
     file = Path(tmp_path, "ostraka.yaml")
-    file.write_text("")
+    file.write_text("name: default")
     default, _ = configure([f"--config-file={file}"], {})
     for example in examples:
         file.write_text(example)

@@ -313,7 +313,8 @@ def restore(manual):
 def new_cluster(manual, directory):
     """Create the folders of a cluster with one member, and return the member's."""
     init(f"{address()} --authority cluster/admin --dir {directory}")
-    manual.directory, manual.nodes.flags = directory, ["--backup-dir="]  # Each backup starts Python.
+    manual.directory = directory
+    manual.nodes.saves_backups = False  # Each backup starts Python.
     return f"{directory}/n1"
 
 

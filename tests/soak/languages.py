@@ -72,7 +72,7 @@ def arguments(tmp_path_factory):
     """The examples' arguments, for a member that is prepared with the page's commands."""
     place = tmp_path_factory.mktemp("languages")
     add_user, *others = re.findall(r"(?m)^    ostraka (.*)", PAGES)
-    with closing(Nodes("--backup-dir=")) as nodes:
+    with closing(Nodes(saves_backups=False)) as nodes:
         with chdir(place):
             init(f"127.0.0.1:{port_pair()}")
             nodes.start("cluster/n1")

@@ -27,7 +27,7 @@ KINDS: Final = {
     "lag": "a node lags behind",
     "backlog": "background work is overdue",
     "version": "an upgrade is not finished",
-    "settings": "the nodes have different settings",
+    "settings": "the nodes have different settings, or doubtful ones",
     "clock": "the clocks differ",
     "space": "a disk or quota is nearly full",
     "old_history": "old history takes far more space than the present values",

@@ -33,6 +33,13 @@ def url_of(folder):
     return re.search(r"advertise-client-urls: (\S+)", Path(folder, "ostraka.yaml").read_text())[1]
 
 
+def without_backups(folder):
+    """Take the place for backups out of a node's settings. Returns the flag that names their file."""
+    file = Path(folder, "ostraka.yaml")
+    file.write_bytes(re.sub(rb"(?m)^backup-dir:.*\n", b"", file.read_bytes()))
+    return f"--config-file={file}"
+
+
 def init(words):
     assert main(["init", *shlex.split(words)]) == 0
 
@@ -56,13 +63,16 @@ def auth_status(node):
 class Nodes:
     """The running nodes, by their folders. `flags` are for all of them."""
 
-    def __init__(self, *flags):
+    def __init__(self, *flags, saves_backups=True):
         self.processes, self.flags = {}, flags
+        self.saves_backups = saves_backups
 
     def spawn(self, name, *command):
         self.processes[name] = cluster.Popen(command, stdin=subprocess.DEVNULL, stdout=2, stderr=2)
 
     def launch(self, folder, *flags):
+        if not self.saves_backups:
+            without_backups(folder)
         self.spawn(folder, *SERVE, f"--config-file={folder}/ostraka.yaml", *self.flags, *flags)
 
     def start(self, *folders):

@@ -31,7 +31,7 @@ N1, D1 = "cluster/n1", "cluster/d1"
 def nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
-    with closing(Nodes("--backup-dir=")) as nodes:
+    with closing(Nodes(saves_backups=False)) as nodes:
         yield nodes
 
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with closing(Nodes("--backup-dir=")) as nodes:
+    with closing(Nodes(saves_backups=False)) as nodes:
         yield nodes
 
 

@@ -27,7 +27,7 @@ from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import call_node
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
-from tests.process.security.secured import ADMIN, address, init
+from tests.process.security.secured import ADMIN, address, init, without_backups
 from tests.server.forwarded_calls import call, flags, prepare, running
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until
@@ -146,7 +146,7 @@ async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_p
     monkeypatch.chdir(tmp_path)
     init(address())
     login, owner = "/etcdserverpb.Auth/Authenticate", Issuer.read(tmp_path / "cluster/admin", 1).owner("root")
-    async with running(["--config-file=cluster/n1/ostraka.yaml", "--backup-dir="]) as member:
+    async with running([without_backups("cluster/n1")]) as member:
         access = member.member.access
         await until(lambda: access.enabled)
         await asyncio.to_thread(init, f"--add-data-node {address()}")

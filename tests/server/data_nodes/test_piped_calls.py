@@ -25,7 +25,7 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.stream import STREAM_WINDOW
 from ostraka.transport.peers import pipe
 from ostraka.transport.urls import endpoint
-from tests.process.security.secured import ADMIN, address, init
+from tests.process.security.secured import ADMIN, address, init, without_backups
 from tests.server.forwarded_calls import call, flags, running
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
 from tests.server.machines import until
@@ -113,7 +113,7 @@ def frequent_checks(monkeypatch):
 async def test_the_member_checks_each_client_and_accounts_its_calls(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
-    async with running(["--config-file=cluster/n1/ostraka.yaml", "--backup-dir=", "--bcrypt-cost=4"]) as member:
+    async with running([without_backups("cluster/n1"), "--bcrypt-cost=4"]) as member:
         access = member.member.access
         await until(lambda: access.enabled)
         await asyncio.to_thread(init, f"--add-data-node {address()}")

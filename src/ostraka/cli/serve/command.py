@@ -62,10 +62,14 @@ def run(arguments: Sequence[str]) -> int:
     warnings: list[str] = []
     try:
         settings, question = read_settings(arguments, os.environ, warnings)
-        if question:
+        if question in ("help", "version"):
             print(usage() if question == "help" else _versions())
             return 0
         config = _find_data(build(settings, warnings), settings, os.environ, warnings)
+        if question == "check":
+            from ostraka.cli.serve.check import check_start
+
+            return check_start(config, warnings)
         logs.start(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
@@ -108,7 +112,7 @@ def _find_data(
     if default := environment.get(f"{DEFAULT_PREFIX}DATA_DIR"):
         config = _with_earlier_data(config, settings, default)
         _refuse_nested_data(config, config.data_dir / Path(default).name)
-    check_places(config, settings, warnings)
+    config = check_places(config, settings)
     return with_exported_directory(config, settings, environment, warnings)
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import yaml
 
 from ostraka.cli.serve.flags import KINDS, Kind
-from ostraka.cli.serve.settings import Setting, suggestion
+from ostraka.cli.serve.settings import NEVER_EMPTY, Setting, suggestion
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR, is_url, without_blanks
 from ostraka.text import decode_yaml, read_text
@@ -68,12 +68,14 @@ def _flag(section: str, key: str) -> str:
 
 
 def _add(settings: dict[str, Setting], name: str, node: Any, path: str) -> None:
-    """Add the value of `node` to the settings, unless it is null or empty."""
+    """Add the value of `node` to the settings, unless it is null or empty. `places` doubts some empty ones."""
     if name not in KINDS or name == "config-file":
         raise ConfigurationError(f"{path}: unknown setting {name!r}{suggestion(name, '')}")
     parts = node.value if isinstance(node, yaml.SequenceNode) else [node]
     if not all(isinstance(part, yaml.ScalarNode) for part in parts):
         raise ConfigurationError(f"{path}: {name} must be a text, a number or a list of them, not a map")
+    if node.value == "" and name in NEVER_EMPTY and name != "data-dir":  # etcd's sample file has an empty `data-dir`.
+        settings[name] = Setting("", f"{path}: {name}", is_in_file=True)
     if node.tag == NULL and not (node.value and name in FREE_TEXTS):
         return
     text = ",".join(part.value for part in parts).replace(CONFIG_DIR, str(Path(path).parent.absolute()))

@@ -523,9 +523,11 @@ def usage() -> str:
     """The text of `ostraka serve --help`."""
     lines = [
         "Usage: ostraka serve [flags]",
+        "       ostraka serve --check [flags]",
         "       ostraka serve --version",
         "",
         "Run one node of a cluster. It accepts most of etcd's flags, and has its own. Each is shown with its default.",
+        "--check only reports what would stop the start, with the node's data or without. The node may be running.",
     ]
     for heading, flags in SECTIONS.items():
         lines += ["", f"{heading}:"]

@@ -1,7 +1,7 @@
-"""The places of a node's data, log and backups: a doubtful setting stops the start.
+"""The places of a node's data, logs and backups: an empty or doubtful setting stops the start.
 
 A node still starts if its data is where the setting leads, and nowhere else. So it restarts with the settings that it
-has had, but never begins empty with them.
+has had, but never begins empty with them. `ostraka doctor` and `ostraka serve --check` report them meanwhile.
 
 Evidence: tests/cli/test_places.py.
 """
@@ -10,45 +10,38 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.cli.serve.settings import PLACES, Setting
+from ostraka.cli.serve.settings import NEVER_EMPTY, PLACES, Setting
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR, spelling_doubt, without_blanks
 from ostraka.server.basics.config import ServerConfig
 
 _DEFAULT_DIRECTORY: Final = r"[^/\\]+\.(etcd|ostraka)"  # Files for etcd often repeat its default.
+# The files of variables for systemd and Docker have no comments within a line, and expand nothing.
+_COMMENT: Final = re.compile(r"\s#.*")
+_VARIABLE: Final = re.compile(r"(^|/)\$[{A-Za-z_]")
 
 
-def check_places(config: ServerConfig, settings: Mapping[str, Setting], warnings: list[str]) -> None:
-    """Raise ConfigurationError if the node might miss its data or its backups."""
-    given = {name: settings[name] for name in PLACES if name in settings and settings[name].text}
+def check_places(config: ServerConfig, settings: Mapping[str, Setting]) -> ServerConfig:
+    """The configuration with its `doubts`. Raises ConfigurationError if the node might miss its data or its backups."""
     # The node's data does not show that its backups reach their volume.
-    if (backups := given.get("backup-dir")) and backups.text != without_blanks(backups.text):
-        raise ConfigurationError(f"{_doubt(backups)}, and move any backups to the corrected place")
+    if (backups := settings.get("backup-dir")) and backups.text != without_blanks(backups.text):
+        raise ConfigurationError(f"{_spelling_doubt(backups)}, and move any backups to the corrected place")
+    doubts = tuple(filter(None, _doubts(settings)))
     with suppress(OSError):  # The server reports an unreadable directory, with advice.
-        for other in given["data-dir"].overridden if "data-dir" in given else ():
+        for other in settings["data-dir"].overridden if "data-dir" in settings else ():
             if has_data(config, Path(other.text)):
-                raise ConfigurationError(f"{_conflict(given['data-dir'], other)}. The latter has data")
-        doubts = [*filter(None, map(_doubt, given.values()))]
-        # An empty member looks for backups in all named places, so those need no choice.
-        doubts += [
-            _conflict(setting, other)
-            for name, setting in given.items()
-            for other in setting.overridden
-            if name != "backup-dir"
-        ]
-        if "data-dir" not in given:
-            doubts += _doubts_of_default(config, settings)
+                raise ConfigurationError(f"{_conflict(settings['data-dir'], other)}. The latter has data")
         if doubts and not has_data(config, config.data_dir):
             raise ConfigurationError(f"{doubts[0]}. {config.data_dir.absolute()} has no data, and nothing was changed")
-        warnings += [f"{doubt}. This node starts only because {config.data_dir} has its data" for doubt in doubts]
         _refuse_beside_lookalike(config)
+    return replace(config, doubts=doubts)
 
 
 def has_data(config: ServerConfig, directory: Path) -> bool:
@@ -60,24 +53,42 @@ def has_data(config: ServerConfig, directory: Path) -> bool:
     return not is_new(replace(config, data_dir=directory))
 
 
-def _doubt(setting: Setting) -> str:
-    """The reason why this setting may not lead to the intended place, with the remedy; "" if there is none."""
+def _doubts(settings: Mapping[str, Setting]) -> Iterator[str]:
+    """The reasons why settings may not lead to the intended places, each with its remedy. Some are ""."""
+    given = {name: setting for name, setting in settings.items() if setting.text}
+    for name in PLACES:
+        if name in given:
+            yield _spelling_doubt(given[name]) or _relative_doubt(given[name])
+    for name in ("data-dir", "wal-dir"):  # An empty member looks for backups in all named places.
+        for other in given[name].overridden if name in given else ():
+            yield _conflict(given[name], other)
+    if "audit-log" in given:
+        yield _spelling_doubt(given["audit-log"])
+    if (own := given.get("name")) and "data-dir" not in given and own.text != without_blanks(own.text):
+        yield _spelling_doubt(own)  # It names the default directory.
+    for name in NEVER_EMPTY:
+        if name in settings and name not in given:
+            yield f"{settings[name].source} has no value, as from an unset variable: give one, or leave the setting out"
+    if (file := given.get("config-file")) and file.is_empty_file:
+        yield f"{file.source} is {file.text!r}, which has no settings: put them back, or leave the setting out"
+
+
+def _spelling_doubt(setting: Setting) -> str:
     text, source = setting.text, setting.source
-    if doubt := spelling_doubt(text, source):
-        return doubt
+    is_variable = not setting.is_in_file and not source.startswith("--")
+    if is_variable and _COMMENT.search(text):
+        return f"{source} is {text!r}, which ends with a comment: give the comment a line of its own"
+    if is_variable and _VARIABLE.search(text):
+        return f"{source} is {text!r}, and only a shell knows $: give the whole path"
+    return spelling_doubt(text, source)
+
+
+def _relative_doubt(setting: Setting) -> str:
+    text = setting.text
     is_relative = "://" not in text and not os.path.isabs(text)
     if setting.is_in_file and is_relative and not re.fullmatch(_DEFAULT_DIRECTORY, text):
-        return f"{source} is {text!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"
+        return f"{setting.source} is {text!r}, which depends on the working directory: begin it with / or {CONFIG_DIR}"
     return ""
-
-
-def _doubts_of_default(config: ServerConfig, settings: Mapping[str, Setting]) -> list[str]:
-    """The reasons why the default data directory may not be the intended one."""
-    doubts = [_doubt(settings["name"])] if config.name != without_blanks(config.name) else []
-    for name in ("data-dir", "config-file"):
-        if settings.get(name) == Setting("", f"--{name}"):
-            doubts.append(f"--{name} has no value, as from an unset variable: give a path, or leave the flag out")
-    return doubts
 
 
 def _conflict(setting: Setting, other: Setting) -> str:
@@ -88,12 +99,14 @@ def _conflict(setting: Setting, other: Setting) -> str:
 
 
 def _refuse_beside_lookalike(config: ServerConfig) -> None:
-    """Don't start empty after the blanks were removed from a setting, but not from the directory. Raises OSError."""
+    """Don't start empty after blanks or a comment have left a setting, but not its directory. Raises OSError."""
     own = config.data_dir.absolute()
-    for name in os.listdir(own.parent):
-        is_lookalike = name != own.name and without_blanks(name) == own.name
-        if is_lookalike and has_data(config, own.parent / name) and not has_data(config, own):
+    if has_data(config, own):
+        return
+    for path in (*own.parent.iterdir(), *(own.iterdir() if own.is_dir() else ())):
+        is_lookalike = path.parent / without_blanks(_COMMENT.sub("", path.name)) == own
+        if is_lookalike and has_data(config, path):
             raise ConfigurationError(
-                f"{own} has no data, but {str(own.parent / name)!r} has, whose name has blanks: move its files to the "
-                "former; nothing was changed"
+                f"{own} has no data, but {str(path)!r} has, whose name has blanks: move its files to the former; "
+                "nothing was changed"
             )

@@ -27,6 +27,7 @@ CLIENT_VARIABLES = tuple(
 TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
 PLACES = ("data-dir", "wal-dir", "backup-dir")  # The flags that `places` checks.
 ROOT_PASSWORDS = ("root-password", "root-password-file")  # In Bitnami's image, their variables turn on the login.
+NEVER_EMPTY = ("data-dir", "config-file", "backup-dir", "audit-log", "join")  # `places` doubts an empty value of these.
 TRUE = ("1", "t", "T", "true", "TRUE", "True")
 FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
@@ -38,6 +39,7 @@ class Setting(NamedTuple):
     source: str
     is_in_file: bool = False
     overridden: tuple[Setting, ...] = ()  # For one of `PLACES`: variables and a file's key that name other places.
+    is_empty_file: bool = False  # For `config-file`: the file has no settings.
 
 
 def read_settings(
@@ -49,11 +51,15 @@ def read_settings(
     variables = {name: text for name, text in environment.items() if not name.startswith(DEFAULT_PREFIX)}
     settings = {**_from_environment(variables, PREFIXES, from_flags, warnings), **from_flags}
     in_file: dict[str, Setting] = {}
-    if (file := (defaults | settings).get("config-file")) is not None and file.text and not question:
+    empty = _empty_variables(environment)  # Empty values override nothing, except in flags.
+    if (file := (defaults | settings).get("config-file")) is not None and file.text and question in ("", "check"):
         from ostraka.cli.serve.config_file import read_file
 
         require_local(file.text, file.source)
-        in_file = read_file(file.text)
+        for name, setting in read_file(file.text).items():
+            (empty if name in NEVER_EMPTY and not setting.text else in_file)[name] = setting
+        if not in_file:
+            settings["config-file"] = file._replace(is_empty_file=True)
     for name, setting in (*defaults.items(), *in_file.items(), *settings.items()):
         _check_kind(name, setting)
     requires_users = "require-users" in in_file and in_file["require-users"].text in TRUE
@@ -66,15 +72,21 @@ def read_settings(
             settings[name] = _overriding(settings[name], in_file[name])
         elif normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
-    return {**defaults, **in_file, **settings}, question
+    return {**empty, **defaults, **in_file, **settings}, question
+
+
+def _empty_variables(environment: Mapping[str, str]) -> dict[str, Setting]:
+    variables = {name: f"OSTRAKA_{name.upper().replace('-', '_')}" for name in NEVER_EMPTY}
+    return {name: Setting("", variable) for name, variable in variables.items() if environment.get(variable) == ""}
 
 
 def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
     """The flags of a command line, in Go's syntax: `-name x` or `--name=x`, and for booleans only `--name=true`.
 
-    Returns the flags by name, and the question that replaces the start: "help", "version", or "" for none.
+    Returns the flags by name, and the question that replaces the start: "help", "version", "check", or none: "".
     """
     settings: dict[str, Setting] = {}
+    question = ""
     rest = list(reversed(arguments))
     while rest:
         argument = rest.pop()
@@ -82,6 +94,9 @@ def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
             return settings, "help"
         if argument in ("-version", "--version"):
             return settings, "version"
+        if argument in ("-check", "--check"):
+            question = "check"
+            continue
         if not argument.startswith("-") or argument == "-" or argument == "--":
             hint = " (a boolean takes its value after '=')" if argument in TRUE + FALSE else ""
             raise ConfigurationError(f"{argument!r} is not a valid flag{hint}; see ostraka serve --help")
@@ -96,7 +111,7 @@ def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
                 raise ConfigurationError(f"flag needs an argument: {flag}")
             value = rest.pop()
         settings[name] = Setting(value, flag)
-    return settings, ""
+    return settings, question
 
 
 def suggestion(name: str, prefix: str = "--") -> str:

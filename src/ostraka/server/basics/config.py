@@ -113,6 +113,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "default"
     data_dir: Path = Path("default.ostraka")
     unused_data_dir: Path | None = None  # The configured directory, if an earlier image has put the data elsewhere.
+    doubts: tuple[str, ...] = ()  # The reasons why these settings would stop a node without data, with remedies.
     config_file: Path | None = None  # Its settings are in the other fields already.
     wal_dir: Path | None = None  # The directory of the write-ahead log. None: `data_dir`.
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)

@@ -122,12 +122,26 @@ def reboot(world):
 
 
 @in_both_kinds
-@pytest.mark.parametrize("step", [DAY, -DAY])
-def test_within_one_boot_a_step_of_the_clock_changes_no_ttl(world, program, step):
+@pytest.mark.parametrize(("step", "left"), [(DAY, 39), (-DAY, 99)])
+def test_within_one_boot_a_step_of_the_clock_shortens_no_ttl(world, program, step, left):
     with program() as run:
         put_keys(run, key=100)
     world.process.machine.clock_error += step
     time.sleep(60)
+    with program() as run:
+        assert run.seconds_left("key") == left
+
+
+@in_both_kinds
+def test_a_clone_with_a_higher_uptime_counts_only_the_real_downtime(world, program):
+    with program() as run:
+        put_keys(run, key=100)
+    time.sleep(DAY + 30)  # Only the uptime keeps this day.
+    world.process.machine.clock_error -= DAY
+    with program() as run:
+        assert run.seconds_left("key") == 69
+    time.sleep(30)
+    world.process.machine.clock_error += DAY  # On the clone, too, a step ahead is no downtime.
     with program() as run:
         assert run.seconds_left("key") == 39
 

@@ -21,6 +21,7 @@ from ostraka.database import layout
 from ostraka.database.commands import MarkBootClock, MarkClock, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import ClusterTime, Duration, Epoch
+from ostraka.model.machine import TableView
 
 
 class ClockReading(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -35,6 +36,12 @@ class ClockReading(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 _decode: Final = msgspec.msgpack.Decoder(tuple[Duration, ClockReading | None]).decode
+
+
+def stored_reading(table: TableView, prefix: bytes) -> ClockReading | None:
+    """The last reading in a group's table. `prefix`: that of the section with the leases."""
+    row = table.get(prefix + layout.LEASE_CLOCK)
+    return None if row is None else _decode(row)[1]
 
 
 class LeaseClock:

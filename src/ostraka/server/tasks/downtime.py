@@ -16,6 +16,7 @@ from ostraka.database.cluster.alarms import corrupt_members
 from ostraka.database.commands import LeaseExpire, ListDueLeases, ListNodes, MarkBootClock, NodeState, ReadStatus
 from ostraka.database.features import Feature
 from ostraka.database.lease import MAX_HEAP_CHECKS
+from ostraka.database.lease_clock import stored_reading
 from ostraka.errors import OstrakaError, TimedOut
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Epoch
 from ostraka.model.machine import Outcome
@@ -26,6 +27,7 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import ReadDueLeases
+from ostraka.sharding.groups import group_layout
 
 MAX_CLOCK_SHIFT: Final[Duration] = 20 * MILLISECOND  # If the wall clock moves by more, it is recorded again.
 MIN_CHECK_PAUSE: Final[Duration] = 5 * MILLISECOND  # Between checks of a sharded keyspace's expiry. It doubles.
@@ -50,13 +52,27 @@ def count_downtime(member: Member, wall_clock: Callable[[], int], boot: bytes) -
             continue
         try:
             yield within(member.host.clock, STALL_TIMEOUT, Wait(group.read_index))
-            mark = MarkBootClock(
-                group.applied_stamp, wall_clock(), counts_downtime=True, boot=boot, uptime=member.host.clock.now()
-            )
+            time, uptime = wall_clock(), member.host.clock.now()
+            name = _boot_name(group, boot, time, uptime)
+            mark = MarkBootClock(group.applied_stamp, time, counts_downtime=True, boot=name, uptime=uptime)
             yield proposal(group, mark)
             yield from _expire_default(group) if group is member.group else _expire_sharded(keyspace, group)
         except OstrakaError as error:  # The other keyspaces must be usable, and so must the commands for repairs.
             member.host.say(f"the keyspace {keyspace.name or 'default'} may still have expired keys: {error}")
+
+
+def _boot_name(group: Group, boot: bytes, time: int, uptime: int) -> bytes:
+    """The boot's id for a new reading. It selects the clock that has advanced less since the stored reading.
+
+    Clones of a virtual machine share a boot's id, but not their uptime. So if the uptime has advanced more than the
+    wall clock, the boot gets a new name, and the wall clock counts. Later readings keep that name.
+    """
+    last = stored_reading(group.table, b"" if group.id == DEFAULT_GROUP else group_layout.LEDGER)
+    if last is None or last.boot.partition(b"\0")[0] != boot:
+        return boot
+    if uptime - last.uptime <= time - last.time + MAX_CLOCK_SHIFT:
+        return last.boot
+    return b"%s\0%d" % (boot, uptime)
 
 
 def _expire_default(group: Group) -> Waits[None]:
@@ -118,7 +134,8 @@ class _ClockRecorder:
         if self._has_leases() and member.group.supports(Feature.BOOT_CLOCK):
             self._epoch = entry.epoch
             self._offset = offset
-            spawn(member.host, proposal(group, MarkBootClock(entry.stamp, time, boot=self._boot, uptime=uptime)))
+            name = _boot_name(group, self._boot, time, uptime)
+            spawn(member.host, proposal(group, MarkBootClock(entry.stamp, time, boot=name, uptime=uptime)))
 
     def _has_leases(self) -> bool:
         if self._group.id == DEFAULT_GROUP:

@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.admin import Catalog, restore_backup
+from ostraka.admin import Catalog, restore_backup, save_backup
 from ostraka.admin.backup import restoring
 from ostraka.admin.backup.empty_cluster import allow_bootstrap
 from ostraka.admin.reporter import LOG
 from ostraka.api.waiting import Consent
 from ostraka.backup.complete.locations import Directory
 from ostraka.database.mirror.actions import Choose, Restored
+from ostraka.errors import Refused
 from ostraka.mirror.clusters import Target
 from tests.seeds import with_long_searches
 from tests.virtual.cluster import until, virtual_cluster
@@ -85,8 +86,13 @@ def test_a_script_gets_the_whole_backup_with_yes(tmp_path, is_shared):
 def test_a_script_is_refused_and_follows_the_advice(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         whole = outage(cluster, is_shared=True)
+        with pytest.raises(Refused, match="the backup is incomplete"):
+            save_backup(cluster.client(), tmp_path / "manual")
+        assert Catalog(tmp_path / "manual").choose().missing
         lose_all(cluster)
         until(lambda: "lacks the bucket cart" in cluster.run("doctor", code=1), 20)
+        with pytest.raises(Refused, match=f"lacks the bucket cart.* give {whole.path}"):
+            restore_backup(cluster.client(), Path(whole.path).parent)
         for source in (Path(whole.path).parent, "--newest"):
             assert re.search("--incomplete`(.*\n)+.*add --yes", cluster.run("backup", "restore", source, code=1))
         assert "add --yes" in cluster.run("backup", "verify", Path(whole.path).parent, code=1)

@@ -67,8 +67,8 @@ _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give 
 def save_backup(client: Client, location: str | Path, *, reporter: Reporter = LOG) -> Backup:
     """Save the client's cluster to a directory or `s3://BUCKET/PREFIX` that has no backup yet. It needs the role root.
 
-    If sharded keyspaces or buckets fail, the rest is still saved: see `Backup.missing`. Raises NotExecuted if no backup
-    was saved, ConfigurationError for a wrong location, or OutcomeUnknown.
+    If sharded keyspaces or buckets fail, it saves the rest, and raises Refused: `Catalog` shows that incomplete backup.
+    Raises NotExecuted if no backup was saved, ConfigurationError for a wrong location, or OutcomeUnknown.
     """
     storage, prefix = location_of(str(location)), f"ostraka-{secrets.token_hex(8)}-"
     if doubt := spelling_doubt(str(location), "the location"):
@@ -97,7 +97,10 @@ def save_backup(client: Client, location: str | Path, *, reporter: Reporter = LO
     except OSError as error:
         raise OutcomeUnknown(f"{error}; `ostraka backup verify` shows if the backup was saved") from error
     _delete_parts(storage, lambda name: not name.startswith(prefix))  # They are left from saves that were killed.
-    return Backup(f"{str(location).rstrip('/')}/{MANIFEST}", storage, manifest.sealed())
+    backup = Backup(f"{str(location).rstrip('/')}/{MANIFEST}", storage, manifest.sealed())
+    if backup.missing:
+        raise Refused(backup._incompleteness())
+    return backup
 
 
 def _require_free(location: Location) -> None:

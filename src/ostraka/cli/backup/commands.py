@@ -46,8 +46,6 @@ def save(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     with open_client(options) as client:
         backup = save_backup(client, options.location, reporter=TERMINAL)
-    if backup.missing:
-        raise Refused(backup._incompleteness())
     return _print_result(options, backup, "is saved")
 
 

@@ -28,6 +28,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
+from ostraka.client.kv import PUT
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
@@ -251,9 +252,13 @@ def test_alerts_fire_only_when_leaders_change_or_members_are_lost(tmp_path: Path
 
 
 async def put_many(node: MemberProcess, count: int) -> list[object]:
-    """Put many values at once. Returns the results and errors."""
+    """Put many values at once, as etcd's clients do. Returns the results and errors.
+
+    With `client.put`, all would wait for one registration of a session, and never reach the member.
+    """
+    request = etcd.PutRequest(key=b"key", value=b"value")
     async with AsyncClient([node.endpoint], timeout=DURING_FAULTS) as client:
-        return await asyncio.gather(*[client.put("key", b"value") for _ in range(count)], return_exceptions=True)
+        return await asyncio.gather(*[client.call(PUT, request) for _ in range(count)], return_exceptions=True)
 
 
 def test_alerts_fire_only_for_slow_disks_and_networks_and_a_full_quota(

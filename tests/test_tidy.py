@@ -43,11 +43,19 @@ def names_defined_by(statement: ast.stmt) -> set[str]:
     return set()
 
 
-def hiding_variables(module: ast.Module, nodes: list[ast.AST]) -> Iterator[ast.Name]:
+def statements_in(node: ast.AST) -> Iterator[ast.AST]:
+    """The statements and their clauses, at any depth. `ast.walk` would also visit the far more numerous expressions."""
+    for field in ("body", "handlers", "orelse", "finalbody", "cases"):
+        for statement in getattr(node, field, ()):
+            yield statement
+            yield from statements_in(statement)
+
+
+def hiding_variables(module: ast.Module) -> Iterator[ast.Name]:
     """The variables of comprehensions that have the name of a parameter, or a name of their module."""
     outer = set().union(*map(names_defined_by, module.body))
-    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
-    for target in [node.target for node in nodes if isinstance(node, ast.comprehension)]:
+    functions = [node for node in statements_in(module) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    for target in [node.target for node in ast.walk(module) if isinstance(node, ast.comprehension)]:
         around = [function.args for function in functions if function.lineno <= target.lineno <= function.end_lineno]
         parameters = {node.arg for arguments in around for node in ast.walk(arguments) if isinstance(node, ast.arg)}
         taken = (outer | parameters) - {"_"}
@@ -63,8 +71,7 @@ def flaws_of(path: Path) -> list[str]:
     for part in (*path.relative_to(ROOT).parts[:-1], path.stem):
         if BANNED_NAMES.search(part):
             wrong.append(f"the name {part!r} says nothing about what is in it")
-    nodes = list(ast.walk(tree))
-    for node in nodes:
+    for node in statements_in(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             lines = (node.end_lineno or node.lineno) - node.lineno + 1
             if lines > LINES_OF_A_FUNCTION:
@@ -73,7 +80,7 @@ def flaws_of(path: Path) -> list[str]:
             wrong.append(f"line {node.lineno}: the name {node.name} says nothing about what it does")
         if isinstance(node, ast.ExceptHandler) and node.type is None:
             wrong.append(f"line {node.lineno}: a bare except hides what nobody thought of")
-    for variable in hiding_variables(tree, nodes) if path.is_relative_to(ROOT / "src") else ():
+    for variable in hiding_variables(tree) if path.is_relative_to(ROOT / "src") else ():
         wrong.append(f"line {variable.lineno}: the variable {variable.id} hides another name: rename it")
     is_portable = path.is_relative_to(ROOT / "src") and not path.is_relative_to(ROOT / "src/ostraka/system")
     for number, line in enumerate(text.splitlines(), 1):
@@ -131,4 +138,6 @@ def test_violations_are_found() -> None:
     assert all(call.search(line) for call, line in zip(BYPASSES_SYSTEM, bypasses, strict=True))
     assert HANGING_COMMENT.search("    ):  # A reason.") and not HANGING_COMMENT.search("    f(x)  # A reason.")
     tree = ast.parse("import a\ndef f(b): return [c for a, b, c in b]\ndef g(): return [b for b in a]")
-    assert [variable.id for variable in hiding_variables(tree, list(ast.walk(tree)))] == ["a", "b"]
+    assert [variable.id for variable in hiding_variables(tree)] == ["a", "b"]
+    tree = ast.parse("try: a\nexcept: b\nelse: c\nfinally: d\nmatch e:\n case f: g")
+    assert [ast.unparse(node) for node in statements_in(tree) if isinstance(node, ast.Expr)] == list("abcdg")

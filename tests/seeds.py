@@ -22,6 +22,16 @@ def with_long_searches(cases: Iterable[object], *long: object) -> list[object]:
     return [pytest.param(each, marks=long_search) if each in long else each for each in cases]
 
 
+def with_engines(cases: Collection[object], multipaxos: object) -> list[object]:
+    """Pairs of engine and case, for a rule above the engines. Multi-Paxos runs one case, and all in `make soak`."""
+    assert multipaxos in cases
+    return [
+        pytest.param(engine, case, marks=() if engine == "raft" or case == multipaxos else long_search)
+        for engine in ("raft", "multipaxos")
+        for case in cases
+    ]
+
+
 def share(count: int) -> int:
     """The number of seeds or random examples to run: all in `make soak`, otherwise a third."""
     return count if IS_SOAK else -(-count // 3)

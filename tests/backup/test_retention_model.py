@@ -331,7 +331,7 @@ def test_a_period_that_cannot_be_encoded_is_refused(flag):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(40 if IS_SOAK else 2))
+@pytest.mark.parametrize("seed", range(40 if IS_SOAK else 1))
 def test_each_kept_point_restores_through_months_of_faults(saver, monkeypatch, seed):
     def delete(place, name):
         if is_failing and rng.random() < 0.3:

@@ -7,6 +7,7 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Entry
 from ostraka.node.divergence.forks import Eras
 from tests.database.dict_table import DictTable
+from tests.seeds import with_engines
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 pytestmark = pytest.mark.medium
@@ -42,8 +43,7 @@ def serving(cluster, images):
     return {number: keys_of(node) for number, node in cluster.nodes.items() if not node.default.read_waiters.is_behind}
 
 
-@pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
+@pytest.mark.parametrize(("consensus", "later"), with_engines(["x", "xyz", "uvwxyz"], multipaxos="x"))
 def test_the_member_with_another_lineage_serves_nothing_and_keeps_its_keys(consensus, later):
     cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
@@ -57,8 +57,7 @@ def test_the_member_with_another_lineage_serves_nothing_and_keeps_its_keys(conse
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
 
 
-@pytest.mark.parametrize("later", ["x", "xy", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
+@pytest.mark.parametrize(("consensus", "later"), with_engines(["x", "xy", "xyz", "uvwxyz"], multipaxos="xyz"))
 def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(consensus, later):
     cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
@@ -71,8 +70,7 @@ def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(cons
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
-@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
+@pytest.mark.parametrize(("consensus", "later"), with_engines(["x", "xyz", "uvwxyz"], multipaxos="uvwxyz"))
 def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixture(consensus, later):
     cluster = InspectedCluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}

@@ -11,6 +11,7 @@ from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.model.requests import Request
 from ostraka.node.handover import Handover
+from tests.seeds import share
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 pytestmark = pytest.mark.medium
@@ -32,7 +33,7 @@ def slow_links(cluster, seed):
 
 
 @engines
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(share(8)))
 def test_each_request_during_a_handover_is_executed_once_and_answered(engine, seed):
     cluster = InspectedCluster(engine)
     slow_links(cluster, seed)

@@ -13,6 +13,7 @@ from ostraka.node.handshake import clones
 from ostraka.node.placement import placer
 from ostraka.node.placement.findings import problems
 from ostraka.transport.peers.wire import Rejection
+from tests.seeds import with_engines
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 
 pytestmark = pytest.mark.slow
@@ -83,9 +84,9 @@ def by_hand(monkeypatch):
     monkeypatch.setattr(placer, "plan", lambda overview: [])
 
 
-@pytest.mark.parametrize("consensus", ["raft", "multipaxos"])
-@pytest.mark.parametrize("new_keyspaces", [0, 1, 4], ids=["prefix", "shorter fork", "longer fork"])
+@pytest.mark.parametrize(("consensus", "new_keyspaces"), with_engines([0, 1, 4], multipaxos=4))
 def test_members_from_older_copies_serve_and_delete_nothing_until_their_latest_disks_return(consensus, new_keyspaces):
+    """With their new keyspaces, the members' history is a prefix, a shorter fork or a longer fork."""
     site = Site(consensus, holder=1)
     older = site.copies(*MEMBERS)
     site.move(5)

@@ -7,6 +7,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
+from tests.seeds import share
 from tests.server.placed_keyspace import Placed
 from tests.virtual.calls import Port
 from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
@@ -14,7 +15,7 @@ from tests.virtual.inside import InspectedCluster, close_clusters  # noqa: F401
 pytestmark = pytest.mark.medium
 
 PUT, COMPACT, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Compact", "/etcdserverpb.Watch/Watch"
-TRIES = 40
+TRIES = share(40)  # Even a third tries each key at each node.
 HEARTBEAT = 100 * MILLISECOND
 PROMPT = 10 * MILLISECOND  # Virtual time for a few exchanges with a client.
 

@@ -386,7 +386,7 @@ class MemberReplace(MemberAddWithKey):
 class MemberRemove(MemberChange):
     """Remove a member. Its id is never used again."""
 
-    def __init__(self, host: Host, group: Group, node: NodeId, may_return: bool) -> None:
+    def __init__(self, host: Host, group: Group, node: NodeId, may_return: bool = True) -> None:
         """`may_return`: `--auto-join` may add the next node at its address."""
         super().__init__(host, group, node)
         self.may_return: Final = may_return

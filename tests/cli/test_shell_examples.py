@@ -33,6 +33,7 @@ ELSEWHERE = {
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
     "docs/use/buckets.md": r"",  # tests/process/features/test_buckets.py
     "docs/reference/buckets.md": r"",  # The same.
+    "docs/use/collections.md": r"ostraka rows ",  # tests/client/manual/test_guide.py
     "docs/use/embedding.md": r"ostraka serve ",  # tests/process/test_readme.py
     "docs/reference/consensus-library.md": r"python consensus_",  # tests/consensus/test_*_example.py
     "docs/reference/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py

@@ -17,6 +17,7 @@ from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, SessionExp
 from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
+from tests.timeouts import DURING_FAULTS
 
 from .conftest import FAST
 from .proxy import Proxy
@@ -67,7 +68,10 @@ async def test_lost_replies_cause_no_lost_or_doubled_increment(three: Cluster) -
 
 
 async def test_the_puts_of_a_plain_client_are_executed_once_although_replies_are_lost(three: Cluster) -> None:
-    async with Proxy(three.endpoints[0], Random(2), 6) as proxy, AsyncClient([proxy.endpoint], timeout=60) as client:
+    async with (
+        Proxy(three.endpoints[0], Random(2), 6) as proxy,
+        AsyncClient([proxy.endpoint], timeout=DURING_FAULTS) as client,
+    ):
         count = 0
         while proxy.lost_answers < 8:
             await client.put("repeat")

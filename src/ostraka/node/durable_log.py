@@ -18,6 +18,7 @@ from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Record
 from ostraka.model.ids import DEFAULT_GROUP, Duration, GroupId, Index, Instant, NodeId
+from ostraka.node.basics.flush_policy import MIN_GROWTH_BYTES, next_growth
 from ostraka.node.basics.state_location import stored_descriptor, stored_meta
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
@@ -33,17 +34,9 @@ MAX_SEGMENTS: Final = 8
 MAX_SEGMENTS_FOR_SHORT_LOGS: Final = 2
 """The same for groups whose entries take less than a 64th of a segment. Fewer segments make a start faster."""
 
-MIN_GROWTH_BYTES: Final = 256 << 10
-"""`on_growth` is called whenever the bytes written since the start have grown by a quarter, and at least by these."""
-
 _AFTER_ALL_ENTRIES: Final[Index] = 1 << 62
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-
-
-def next_growth(size: int) -> int:
-    """The size at which `on_growth` is called again."""
-    return size + max(size // 4, MIN_GROWTH_BYTES)
 
 
 class DurableLog:

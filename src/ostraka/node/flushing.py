@@ -11,10 +11,9 @@ from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
-from ostraka.node.basics.flush_policy import COMMIT_INTERVAL, ROW_BYTES_PER_BYTE
+from ostraka.node.basics.flush_policy import COMMIT_INTERVAL, MIN_GROWTH_BYTES, ROW_BYTES_PER_BYTE, next_growth
 from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
-from ostraka.node.durable_log import MIN_GROWTH_BYTES, next_growth
 from ostraka.node.host_core import HostCore
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait

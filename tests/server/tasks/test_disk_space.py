@@ -16,7 +16,7 @@ from ostraka.database.commands import VERSION_12, ClusterVersion, Put, SetAlarm,
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from ostraka.node.durable_log import MIN_GROWTH_BYTES
+from ostraka.node.basics.flush_policy import MIN_GROWTH_BYTES
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.disk_space import (
     MIN_FREE_BYTES,

@@ -18,6 +18,14 @@ ROW_BYTES_PER_BYTE: Final = 2
 SEGMENTS_PER_VOLUME: Final = 64
 """Size of a volume below 4 GiB in segments of the log, which always keeps a few."""
 
+MIN_GROWTH_BYTES: Final = 256 << 10
+"""The log and the store report their growth whenever it has reached a quarter, and at least these bytes."""
+
+
+def next_growth(size: int) -> int:
+    """The size at which the log or the store reports its growth again, so that the disk's reserve can follow."""
+    return size + max(size // 4, MIN_GROWTH_BYTES)
+
 
 class FlushPolicy(msgspec.Struct, frozen=True):
     """Limits after which the store is flushed to files, so that a restart replays less."""

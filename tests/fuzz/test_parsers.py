@@ -9,12 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.conftest import copies_replicas
+from tests.conftest import copies_replicas, replaces_compiled_code
 
 from .targets import TARGETS
 
 CORPUS = Path(__file__).with_name("corpus")
-NAMES = [pytest.param(name, marks=copies_replicas) if name == "replicas" else name for name in TARGETS]
+NEED_SOURCE = {"replicas": copies_replicas, "pieces": replaces_compiled_code}
+NAMES = [pytest.param(name, marks=NEED_SOURCE.get(name, ())) for name in TARGETS]
 EXAMPLES = int(os.environ.get("OSTRAKA_FUZZ", "60"))
 
 

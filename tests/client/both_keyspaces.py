@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.client.collections import indexes, lookup, rewrite
+from ostraka.client.collections import lookup, rewrite, steps
 from tests.conftest import CONSENSUS
 
 ON_OSTRAKA = [
@@ -17,7 +17,7 @@ ON_OSTRAKA = [
 
 @pytest.fixture(params=["default", "rows"])
 def keyspace(request, endpoint, monkeypatch):
-    monkeypatch.setattr(indexes, "STEP_ROWS", 3)
+    monkeypatch.setattr(steps, "STEP_ROWS", 3)
     monkeypatch.setattr(lookup, "READ_ROWS", 3)
     monkeypatch.setattr(rewrite, "MAX_STEP_ROWS", 3)
     if request.param != "default":

@@ -27,7 +27,7 @@ class NamedRange(NamedTuple):
 
 
 def loggable_part(key: bytes) -> bytes:
-    """The part of a key that a log may show. An index entry has values of its row: see `client.collections.indexes`."""
+    """The part of a key that a log may show. An index entry has values of its row: see `client.collections.entries`."""
     entry = _find_index_values(key)
     return key if entry is None else key[: entry.start("values")]
 

@@ -10,7 +10,7 @@ from itertools import groupby, takewhile
 import pytest
 
 from ostraka.client import unique
-from ostraka.client.collections import drop, indexes
+from ostraka.client.collections import drop, steps
 from ostraka.errors import AlreadyExists, NoSpace, NotExecuted, Refused
 from tests.client.collections.one_member import client_of
 from tests.simulation.programs.transaction_programs import check_indexes
@@ -51,7 +51,7 @@ def keys_of(client):
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    monkeypatch.setattr(indexes, "STEP_ROWS", 3)
+    monkeypatch.setattr(steps, "STEP_ROWS", 3)
     monkeypatch.setattr(drop, "MAX_DELETED_KEYS", 8)
     with virtual_cluster(tmp_path, seed=1) as cluster:
         cluster.found(1, "--quota-backend-bytes=2000000")

@@ -14,7 +14,7 @@ import pytest
 from typing_extensions import TypedDict
 
 from ostraka.client import unique
-from ostraka.client.collections import indexes
+from ostraka.client.collections.entries import MAX_ROW_ENTRIES
 from ostraka.client.collections.keys import field_values
 from ostraka.client.collections.row_types import RowType
 from ostraka.errors import AlreadyExists, Refused
@@ -306,10 +306,10 @@ def test_the_limits_of_a_row(client):
     orders = orders_with(client, unique("tags"))
     orders.insert(Order(0))
     with counted_requests(client) as requests:
-        orders.insert(many(1, indexes.MAX_ROW_ENTRIES))
+        orders.insert(many(1, MAX_ROW_ENTRIES))
     assert len(requests) < 50
-    orders.update(1, tags=many(2, indexes.MAX_ROW_ENTRIES).tags)
-    for row in (many(3, indexes.MAX_ROW_ENTRIES + 1), Order(3, tags=[f"{number:01000}" for number in range(600)])):
+    orders.update(1, tags=many(2, MAX_ROW_ENTRIES).tags)
+    for row in (many(3, MAX_ROW_ENTRIES + 1), Order(3, tags=[f"{number:01000}" for number in range(600)])):
         with pytest.raises(ValueError, match="but the limits are 5000 and 512 KiB"):
             orders.put(row)
     orders.delete(1)

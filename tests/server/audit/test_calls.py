@@ -8,8 +8,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
-from ostraka.client.collections.indexes import IndexEntries, IndexSchema
+from ostraka.client.collections.entries import IndexEntries
 from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.connections.outcomes import error_of
 from ostraka.dashboard.tree import LevelRequest, Tree
 from ostraka.database import commands as c

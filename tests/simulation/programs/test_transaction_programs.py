@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from ostraka.client.collections import indexes
+from ostraka.client.collections import steps
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import World
@@ -40,7 +40,7 @@ def test_a_cluster_with_an_older_member_refuses_commits_with_a_known_outcome(eng
 
 
 def test_indexes_and_rows_agree(monkeypatch):
-    monkeypatch.setattr(indexes, "STEP_ROWS", 2)
+    monkeypatch.setattr(steps, "STEP_ROWS", 2)
     world = World(1, workload=Indexing, nodes=3, faults=FAULTS)
     world.run(6 * SECOND)
     assert {f"an index that is {state}" for state in ("building", "ready", "dropping")} <= world.counts.keys()
@@ -48,7 +48,7 @@ def test_indexes_and_rows_agree(monkeypatch):
 
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
 def test_inserts_and_deletions_of_selections_keep_the_indexes(monkeypatch, engine, nodes):
-    monkeypatch.setattr(indexes, "STEP_ROWS", 2)
+    monkeypatch.setattr(steps, "STEP_ROWS", 2)
     counts, wanted = Counter(), ("a deleted row", "an index that is building", "an index that is dropping")
     for seed in until_seen(range(1, 4), counts, wanted):
         world = World(seed, workload=Inserting, consensus=ENGINES[engine], nodes=nodes, faults=FAULTS)

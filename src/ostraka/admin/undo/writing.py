@@ -18,8 +18,10 @@ from ostraka.admin.reporter import Reporter
 from ostraka.admin.undo.plan import Kind, Plan, PlannedWrite, kind_of
 from ostraka.client import AsyncClient, AsyncTransaction, Client, KeyValue
 from ostraka.client.access import wait_for
-from ostraka.client.collections.indexes import IndexEntries, Schema, read_all
+from ostraka.client.collections.entries import IndexEntries
 from ostraka.client.collections.keys import lacks_field
+from ostraka.client.collections.schema import Schema
+from ostraka.client.collections.steps import read_all
 from ostraka.errors import AlreadyExists, Refused, TooLarge
 from ostraka.model import key_layouts
 

@@ -1,7 +1,8 @@
 """Collections: typed rows with indexes, built on transactions. docs/reference/collection-format.md has their keys.
 
 - `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
-- `indexes`       the stored schema, and the entries, building and removal of indexes;
+- `indexes`       the writes of rows, by the stored `schema`, with the `entries` of their indexes;
+- `index_builds`  the building and removal of indexes; `steps` reads the rows for each step of such long changes;
 - `reading`       rows that another version of their class has written;
 - `guarded_writes`  the write of one row without a transaction;
 - `bulk`          writes and deletions of many rows;

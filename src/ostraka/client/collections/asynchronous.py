@@ -20,9 +20,11 @@ from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkWrite
 from ostraka.client.collections.constraints import require_enforced
 from ostraka.client.collections.drop import drop
+from ostraka.client.collections.entries import Changes
 from ostraka.client.collections.following import AsyncFollower
 from ostraka.client.collections.guarded_writes import GuardedWrites
-from ostraka.client.collections.indexes import Changes, Indexes, IndexSchema, SchemaPairs
+from ostraka.client.collections.index_builds import begin_drop, build_step, drop_step
+from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.lookup import Lookup, Wrap
 from ostraka.client.collections.many_keys import key_list, read_rows
@@ -31,6 +33,7 @@ from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Converter, Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
+from ostraka.client.collections.schema import IndexSchema, SchemaPairs
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
@@ -361,15 +364,15 @@ class AsyncCollection(Generic[Row]):
         await to_loop()
         async with self._building:
             for index in self._indexes.declared:
-                while not await self._client.transactional(self._indexes.build_step)(index):
+                while not await self._client.transactional(build_step)(self._indexes, index):
                     pass
 
     async def drop_index(self, index: Names | Unique) -> None:
         """Remove an index, in many small transactions. A program that still declares it builds it again."""
         fields = tuple(map(KeyField, self._type.stored_names(_names_of(index))))
         name = IndexSchema(fields, isinstance(index, Unique)).name
-        await self._client.transactional(self._indexes.begin_drop)(name)
-        while not await self._client.transactional(self._indexes.drop_step)(name):
+        await self._client.transactional(begin_drop)(self._indexes, name)
+        while not await self._client.transactional(drop_step)(self._indexes, name):
             pass
 
     async def rewrite(
@@ -458,7 +461,7 @@ class AsyncCollection(Generic[Row]):
 
     async def _require_ready(self, t: AsyncTransaction, index: IndexSchema) -> None:
         """Build a missing index. A small collection needs one step, which is done in this transaction."""
-        if not await self._indexes.build_step(t, index):
+        if not await build_step(t, self._indexes, index):
             await self.build_indexes()
             raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
 

@@ -13,11 +13,13 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from ostraka.client.collections.indexes import STEP_BYTES, Indexes, IndexSchema
+from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import key_as_text, lacks_field
 from ostraka.client.collections.lookup import Found, Lookup
 from ostraka.client.collections.ranges import KeywordRanges, PairScan
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
+from ostraka.client.collections.schema import IndexSchema
+from ostraka.client.collections.steps import STEP_BYTES
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
 from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge

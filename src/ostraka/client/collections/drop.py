@@ -12,11 +12,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from ostraka.client.collections.indexes import STEP_BYTES, Indexes, Schema, next_step
+from ostraka.client.collections.indexes import Indexes
+from ostraka.client.collections.schema import Schema, decode_schema
+from ostraka.client.collections.steps import STEP_BYTES, next_step
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.errors import Refused
 from ostraka.model import key_layouts
 
 if TYPE_CHECKING:
@@ -44,10 +43,7 @@ async def _shrink(t: AsyncTransaction, indexes: Indexes, after: bytes | None) ->
     """Delete the next rows with their entries, and return the last one's key. Without any rows, delete other keys."""
     name = indexes.name.encode()
     stored = await t._value(name + key_layouts.SCHEMA)
-    try:
-        schema = Schema(()) if stored is None else msgspec.json.decode(stored, type=Schema)
-    except msgspec.DecodeError as error:
-        raise Refused(f"{indexes.name}/@schema is damaged, or needs a newer client: {error}") from None
+    schema = Schema(()) if stored is None else decode_schema(indexes.name, stored)
     last, size = None, 0
     for row in (await next_step(t, indexes.row_prefix, after))[0]:
         for key, value in (await indexes.writes_of(t, schema, row.key.removeprefix(indexes.row_prefix), None)).items():

@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Final
 
 from ostraka.api import etcd
 from ostraka.client import outside_writes
-from ostraka.client.collections.indexes import TXN_OPERATIONS, Changes, SchemaPairs
+from ostraka.client.collections.entries import Changes
+from ostraka.client.collections.schema import SchemaPairs
+from ostraka.client.collections.steps import TXN_OPERATIONS
 from ostraka.client.kv import TXN
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Result

@@ -1,9 +1,8 @@
-"""The indexes of a collection: their stored schema, their entries, and the steps that build and remove them.
+"""The writes of rows with their entries, after the check that the rows' class fits the stored schema.
 
 Each transaction that writes a row reads the schema, and updates all indexes in it from the row's JSON. So a program
 also updates indexes that it has not declared, and a write that has missed a new index has a conflict.
 
-Follows:  Chrysafis et al., SIGMOD '19, "FoundationDB Record Layer", §6, for building an index online.
 Evidence: tests/client/collections/test_collections.py, tests/simulation/programs/transaction_programs.py.
 """
 
@@ -11,63 +10,27 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from itertools import product
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.client.collections.keys import KeyField, encode_key, field_values, is_incomplete, key_as_text, lacks_field
+from ostraka.client.collections.entries import Changes, IndexEntries, Values
+from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
+from ostraka.client.collections.schema import IndexSchema, Schema, SchemaPairs, decode_schema, signature
 from ostraka.client.collections.search_fields import Unsearchable
-from ostraka.client.results import KeyValue
+from ostraka.client.collections.steps import TXN_OPERATIONS, next_step
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
-from ostraka.errors import AlreadyExists, Refused
+from ostraka.errors import Refused
 from ostraka.model import key_layouts
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
 
-STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
+
 SAMPLE_ROWS: Final = 10  # Rows with which a program compares the serializers of its class.
-STEP_BYTES: Final = 256 << 10  # Bytes after which such a transaction takes no further rows.
-MAX_ROW_ENTRIES: Final = 5000  # Entries of one row in one index. A transaction must be able to replace them all.
-MAX_ROW_ENTRY_BYTES: Final = 512 << 10  # Their total size.
-TXN_OPERATIONS: Final = 128  # Keys in one `Txn`: the default of --max-txn-ops.
-
-
-class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An index. Writes update it unless it is dropping, and reads use it only if it is ready."""
-
-    fields: tuple[KeyField, ...]
-    unique: bool
-    state: Literal["building", "ready", "dropping"] = "building"
-
-    @property
-    def name(self) -> str:
-        return ",".join([field.name for field in self.fields]) + (":unique" if self.unique else "")
-
-    @property
-    def has_path(self) -> bool:
-        """True if each incomplete row has a mark, since all clients that know paths write them."""
-        return any(field.path for field in self.fields)
-
-
-class Schema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The stored description of a collection."""
-
-    key: tuple[KeyField, ...]
-    indexes: Mapping[str, IndexSchema] = {}
-
-    @property
-    def indexed(self) -> list[KeyField]:
-        """The fields of all indexes that are in use, with the defaults that they had when they were added."""
-        return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
-
-
-SchemaPairs = Mapping[bytes, KeyValue]
-"""The stored pairs that describe a collection. A class may write rows as long as they are unchanged."""
 
 
 class Unrepairable(NamedTuple):
@@ -75,117 +38,6 @@ class Unrepairable(NamedTuple):
 
     entries: int = 0
     revision: int = 0
-
-
-class Values(Protocol):
-    """The stored values on which the writes of a row depend. Usually, a transaction reads them."""
-
-    async def _value(self, key: bytes) -> bytes | None: ...
-
-
-class Changes(Values, Protocol):
-    """The reads and writes of a change of rows: a transaction, or the assumptions of a guarded write."""
-
-    def _revision_of(self, key: bytes) -> int: ...
-    def _set(self, key: bytes, value: bytes | None) -> None: ...
-
-
-class IndexEntries:
-    """The entries that the rows of one collection need. They follow from a row's JSON, without its class."""
-
-    def __init__(self, name: str, field_names: Mapping[str, str] = {}) -> None:
-        """`field_names`: for messages, the names that a class has for the names in JSON."""
-        self.name: Final = name
-        self._field_names: Final = field_names
-        self.row_prefix: Final = name.encode() + key_layouts.ROWS
-
-    def prefix_of(self, index: IndexSchema) -> bytes:
-        """The common prefix of an index's entries."""
-        return self.name.encode() + key_layouts.INDEX_ENTRIES + index.name.encode() + b"/"
-
-    def marks_of(self, index: IndexSchema) -> bytes:
-        """The common prefix of the marks for rows that were written without a field of this index: see `reading`."""
-        return self.name.encode() + key_layouts.INDEX_MARKS + index.name.encode() + b"/"
-
-    async def changed_entries(
-        self, t: Values, indexes: Sequence[IndexSchema], key: bytes, row: bytes | None
-    ) -> dict[bytes, bytes | None]:
-        """The writes that change a row's entries and marks. Raises AlreadyExists or ValueError."""
-        writes: dict[bytes, bytes | None] = {}
-        if not indexes:
-            return writes
-        document = None if row is None else self._document(key, row)
-        before = None
-        # A row that can't be in an index stops its build, so it must be possible to replace it.
-        if (stored := await t._value(self.row_prefix + key)) is not None:
-            with suppress(ValueError):
-                before = self._document(key, stored)
-        for index in indexes:
-            new = set() if document is None else self._entries(index, key, document)
-            try:
-                old = set() if before is None else self._entries(index, key, before)
-            except ValueError:
-                old = set()
-            if document is not None and is_incomplete(document, index.fields):
-                writes[self.marks_of(index) + key] = key
-            elif before is not None and is_incomplete(before, index.fields):
-                writes[self.marks_of(index) + key] = None
-            if old != new:
-                writes |= await self._replaced_entries(t, index, key, sorted(old - new), sorted(new - old))
-        return writes
-
-    async def _replaced_entries(
-        self, t: Values, index: IndexSchema, key: bytes, removed: list[bytes], added: list[bytes]
-    ) -> dict[bytes, bytes | None]:
-        writes: dict[bytes, bytes | None] = {}
-        if (len(removed) > 1 or len(added) > 1) and isinstance(t, AsyncTransaction):
-            await read_all(t, [*(() if index.state == "ready" else removed), *(added if index.unique else ())])
-        for entry in removed:
-            # In an incomplete unique index, the entry may belong to another row with the same values.
-            if index.state == "ready" or await t._value(entry) == key:
-                writes[entry] = None
-        for entry in added:
-            if index.unique:
-                await self._require_unused(t, index, entry, key)
-            writes[entry] = key
-        return writes
-
-    def entries(self, index: IndexSchema, key: bytes, row: bytes) -> set[bytes]:
-        """The keys of a row's entries: one, or one for each distinct value in a list. Their value is the row's key.
-
-        Raises ValueError if the row can't be in the index.
-        """
-        return self._entries(index, key, self._document(key, row))
-
-    def _document(self, key: bytes, row: bytes) -> dict[str, Any]:
-        try:
-            return msgspec.json.decode(row, type=dict)
-        except (ValueError, msgspec.DecodeError) as error:
-            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
-
-    def _entries(self, index: IndexSchema, key: bytes, document: Mapping[str, Any]) -> set[bytes]:
-        prefix = self.prefix_of(index)
-        entries = set()
-        try:
-            for values in product(*[field_values(field, document) for field in index.fields]):
-                suffix = b"" if index.unique and None not in values else key
-                entries.add(prefix + encode_key(index.fields, values) + suffix)
-            if len(entries) > 1 and (len(entries) > MAX_ROW_ENTRIES or _size(entries, key) > MAX_ROW_ENTRY_BYTES):
-                raise ValueError(
-                    f"it has {len(entries)} values for the index {index.name}, whose entries take "
-                    f"{_size(entries, key) >> 10} KiB, but the limits are {MAX_ROW_ENTRIES} and "
-                    f"{MAX_ROW_ENTRY_BYTES >> 10} KiB: store the items as the rows of another collection"
-                )
-        except ValueError as error:
-            raise ValueError(f"the row {self.row_prefix + key!r}: {error}") from None
-        return entries
-
-    async def _require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
-        if (owner := await t._value(entry)) is not None and owner != key:
-            fields = " and ".join(self._field_names.get(field.name, field.name) for field in index.fields)
-            raise AlreadyExists(
-                f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}"
-            )
 
 
 class Indexes(IndexEntries):
@@ -206,10 +58,6 @@ class Indexes(IndexEntries):
         self.declared: Final = declared
         self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
 
-    def _progress_key(self, index: IndexSchema) -> bytes:
-        """The key with the last row that a build has reached. In the schema, each step would abort all writers."""
-        return self.name.encode() + key_layouts.INDEX_PROGRESS + index.name.encode()
-
     # ---- The schema --------------------------------------------------------------------------------------------------
 
     async def schema(self, t: Values) -> Schema:
@@ -218,13 +66,10 @@ class Indexes(IndexEntries):
         known_data, known = self._parsed
         if data == known_data:
             return known
-        try:
-            schema = Schema(self.key) if data is None else msgspec.json.decode(data, type=Schema)
-        except msgspec.DecodeError as error:
-            raise Refused(f"{self.name}/@schema is damaged, or needs a newer client: {error}") from None
-        if _signature(schema.key) != _signature(self.key):
+        schema = Schema(self.key) if data is None else decode_schema(self.name, data)
+        if signature(schema.key) != signature(self.key):
             raise Refused(
-                f"the collection {self.name} has the key {_signature(schema.key)}, not {_signature(self.key)}: "
+                f"the collection {self.name} has the key {signature(schema.key)}, not {signature(self.key)}: "
                 "to change it, copy the rows to a collection with another name"
             )
         self._parsed = data, schema
@@ -287,7 +132,7 @@ class Indexes(IndexEntries):
         """An index as the schema has it, or else as it is declared."""
         return (await self.schema(t)).indexes.get(declared.name, declared)
 
-    async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
+    async def store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
         schema = await self.schema(t)
         indexes = dict(schema.indexes)
@@ -301,9 +146,9 @@ class Indexes(IndexEntries):
         """True if a declared index is complete."""
         stored = await self.stored(t, index)
         is_comparable = stored.state != "dropping" and stored.fields != index.fields
-        if is_comparable and _signature(stored.fields) != _signature(index.fields):
+        if is_comparable and signature(stored.fields) != signature(index.fields):
             raise Refused(
-                f"{self.name} has an index of {_signature(stored.fields)}, not of {_signature(index.fields)}: "
+                f"{self.name} has an index of {signature(stored.fields)}, not of {signature(index.fields)}: "
                 "remove it with drop_index() first"
             )
         return stored.state == "ready"
@@ -393,117 +238,3 @@ class Indexes(IndexEntries):
         if completed != data:
             await self.write_row(t, key.removeprefix(self.row_prefix), completed)
         return completed
-
-    # ---- Building and removing ---------------------------------------------------------------------------------------
-
-    async def build_step(self, t: AsyncTransaction, declared: IndexSchema) -> bool:
-        """Do the next step for an index that is not complete. Returns True if it is complete now."""
-        if await self.is_ready(t, declared):
-            return True
-        if not await self.drop_step(t, declared.name):
-            return False
-        index = (await self.schema(t)).indexes.get(declared.name)
-        await self.check_forms(t, declared.fields)
-        if index is None:
-            await self._store(t, declared.name, index := declared)
-        progress = self._progress_key(index)
-        rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))
-        try:
-            count = await self._add_entries(t, index, rows)
-        except (AlreadyExists, ValueError) as error:
-            raise Refused(
-                f"the index {index.name} can't be built: {error}; correct this through a collection that does not "
-                "declare the index, or remove the index with drop_index()"
-            ) from None
-        is_complete = is_complete and count == len(rows)
-        t._set(progress, None if is_complete else rows[count - 1].key)
-        if is_complete:
-            await self._store(t, index.name, replace(index, state="ready"))
-        return is_complete
-
-    async def _add_entries(self, t: AsyncTransaction, index: IndexSchema, rows: Sequence[KeyValue]) -> int:
-        """Add the entries of the first rows, as many as fit one step. Returns the number of these rows."""
-        added: list[tuple[bytes, bytes]] = []
-        count = size = 0
-        for row in rows:
-            key, data = row.key.removeprefix(self.row_prefix), row.value
-            if lacks_field(data, index.fields):
-                data = await self.complete_row(t, row.key) or data
-                if index.has_path and lacks_field(data, index.fields):
-                    t._set(self.marks_of(index) + key, key)
-            entries = self.entries(index, key, data)
-            size += _size(entries, key)
-            if count and size > STEP_BYTES:
-                break
-            added += [(entry, key) for entry in sorted(entries)]
-            count += 1
-        if index.unique:
-            await read_all(t, [entry for entry, _ in added])
-        for entry, key in added:
-            if index.unique:
-                await self._require_unused(t, index, entry, key)
-            t._set(entry, key)
-        return count
-
-    async def begin_drop(self, t: AsyncTransaction, name: str) -> None:
-        """End the use and the updates of an index, if it exists."""
-        if (index := (await self.schema(t)).indexes.get(name)) is not None:
-            await self._store(t, name, replace(index, state="dropping"))
-            t._set(self._progress_key(index), None)
-
-    async def drop_step(self, t: AsyncTransaction, name: str) -> bool:
-        """Remove some entries of an index that is dropping. Returns True if nothing is left to remove."""
-        index = (await self.schema(t)).indexes.get(name)
-        if index is None or index.state != "dropping":
-            return True
-        progress = self._progress_key(index)
-        after = await t._value(progress)
-        for prefix in (self.marks_of(index), self.prefix_of(index)):  # In the order of their keys.
-            pairs, is_last = await next_step(t, prefix, after)
-            for pair in pairs:
-                t._set(pair.key, None)
-            if not is_last:
-                t._set(progress, pairs[-1].key)
-                return False
-        t._set(progress, None)
-        await self._store(t, name, None)
-        return True
-
-
-async def next_step(
-    t: AsyncTransaction, prefix: bytes, after: bytes | None, count: int = 0
-) -> tuple[list[KeyValue], bool]:
-    """The pairs for one step of a long change, and True if it is the last step. `count`: by default `STEP_ROWS`."""
-    count, size = count or STEP_ROWS, 0
-    pairs: list[KeyValue] = []
-    async for pair in t.scan(prefix=prefix, after=after, page=count):
-        if pair.key not in t._writes:
-            t._pairs[pair.key] = pair  # It need not be read again.
-        pairs.append(pair)
-        size += len(pair.value)
-        if len(pairs) == count or size >= STEP_BYTES:
-            return pairs, False
-    return pairs, True
-
-
-async def read_all(t: AsyncTransaction, keys: Sequence[bytes]) -> None:
-    """Read keys with few requests, for later calls of `_value`."""
-    keys = [key for key in dict.fromkeys(keys) if key not in t._pairs and key not in t._writes]
-    for first in range(0, len(keys), TXN_OPERATIONS):
-        some = keys[first : first + TXN_OPERATIONS]
-        t._pairs.update(zip(some, await t._get_all(some), strict=True))
-
-
-def _size(entries: set[bytes], key: bytes) -> int:
-    """The bytes of a row's entries, with their values."""
-    return sum(map(len, entries)) + len(entries) * len(key)
-
-
-def _signature(fields: Sequence[KeyField]) -> str:
-    return ", ".join(f"{_path_as_text(field) if field.path else field.name} ({field.kind})" for field in fields)
-
-
-def _path_as_text(field: KeyField) -> str:
-    """Such as `lines[].sku`, or `labels["color"]` for an optional step."""
-    steps = ((f'["{step.name}"]' if step.optional else f".{step.name}") + "[]" * step.lists for step in field.path)
-    return "".join(steps).removeprefix(".")

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, Final, Generic
 import msgspec
 
 from ostraka.client.collections.conditions import FieldTest, sort_key
-from ostraka.client.collections.indexes import IndexSchema
 from ostraka.client.collections.keys import field_values, lacks_field
 from ostraka.client.collections.planner import Plan
 from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.row_types import Row
+from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue

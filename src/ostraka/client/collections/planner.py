@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypedDict
 
 from ostraka.client.collections.conditions import FieldTest, field_test
-from ostraka.client.collections.indexes import Indexes, IndexSchema
+from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import NULL
 from ostraka.client.collections.ranges import KeywordRanges, Ranges, ValueRanges
 from ostraka.client.collections.row_types import Names, RowType
+from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.collections.slips import (
     refuse_idle_bounds,

@@ -16,10 +16,12 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 import msgspec
 
 from ostraka.api import etcd
-from ostraka.client.collections.indexes import Indexes, IndexSchema, Unrepairable, next_step
+from ostraka.client.collections.indexes import Indexes, Unrepairable
 from ostraka.client.collections.keys import KeyField, lacks_field
 from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.collections.schema import IndexSchema
+from ostraka.client.collections.steps import next_step
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.operations import prefix_end
 from ostraka.client.transactions import AsyncTransaction

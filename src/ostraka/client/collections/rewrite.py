@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, Generic
 
 import msgspec
 
-from ostraka.client.collections.indexes import Indexes, next_step
+from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.collections.steps import next_step
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import Refused, TooLarge

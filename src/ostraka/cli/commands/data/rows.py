@@ -21,8 +21,9 @@ from ostraka.cli.connection import client_arguments
 from ostraka.cli.printing import print_as, readable
 from ostraka.cli.request import DONE, add_keyspace_option, command_parser, print_error
 from ostraka.client import AsyncClient, KeyValue
-from ostraka.client.collections.indexes import IndexEntries, Schema
+from ostraka.client.collections.entries import IndexEntries
 from ostraka.client.collections.keys import KeyField, encode_key
+from ostraka.client.collections.schema import Schema
 from ostraka.client.operations import span
 from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, Refused
 from ostraka.model.key_layouts import COLLECTION, ROWS, SCHEMA

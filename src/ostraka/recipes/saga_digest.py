@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from ostraka.values import typed_json
 from ostraka.values.declarations import fields_of
+from ostraka.values.pydantic_internals import EXTRAS
 
 DIGEST_CHARACTERS: Final = 32
 
@@ -69,5 +70,5 @@ def _given_fields(record: Any) -> Iterator[tuple[str, bytes]]:
         defaults = (b"[]", b"{}") if field.has_factory else (_canonical(field.default),)
         if text not in defaults:
             yield field.stored_name, text
-    for name, value in (getattr(record, "__pydantic_extra__", None) or {}).items():
+    for name, value in (getattr(record, EXTRAS, None) or {}).items():
         yield name, _canonical(value)

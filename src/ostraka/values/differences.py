@@ -27,6 +27,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from ostraka.values.declarations import Types, classes_of, fields_of, is_model, item_types
+from ostraka.values.pydantic_internals import EXTRAS, generic_origin
 from ostraka.values.shapes import SCALARS, get_field, set_field
 from ostraka.values.tagged import decode_tagged, encode_tagged, is_standard
 
@@ -36,8 +37,6 @@ Steps = tuple[str | int, ...]
 SEQUENCES: Final = (list, tuple, deque)
 SETS: Final = (set, frozenset)
 ATOMS: Final = SCALARS | {Decimal, UUID, date, timedelta}
-
-_EXTRAS: Final = "__pydantic_extra__"  # The attribute with the undeclared fields of a model that allows them.
 
 
 class Difference(NamedTuple):
@@ -137,7 +136,7 @@ def _new_contents_getter(kind: Any) -> Callable[[Any], Sequence[Any]] | None:
             fields = get_all(vars(record) if has_dict else record)
         except (AttributeError, KeyError):  # A field may have no value.
             fields = [get_field(record, name, None) for name in names]
-        return (*fields, getattr(record, _EXTRAS, None))
+        return (*fields, getattr(record, EXTRAS, None))
 
     return contents_of
 
@@ -185,7 +184,7 @@ def _may_be_converted(before: Any, after: Any, types: Types, is_strict: bool) ->
     """True if a value may return with another class, because it lacks its declared one."""
     classes = classes_of(types)
     if fields_of(type(before)) is not None:  # Pydantic has a class for `Box[int]`, and another one for `Box`.
-        return getattr(after, "__pydantic_generic_metadata__", {}).get("origin") is type(before)
+        return generic_origin(after) is type(before)
     if type(before) in classes:
         return isinstance(before, Enum) and type(after) not in classes  # Pydantic's `use_enum_values`.
     if is_strict and Any in classes:
@@ -202,12 +201,12 @@ def _paired_parts(
     if (fields := fields_of(type(after))) is not None:
         declared = {name: field.types for name, field in fields.items()}
         if isinstance(after, type(before)):
-            declared |= {_EXTRAS: (Any,)} if hasattr(after, _EXTRAS) else {}
+            declared |= {EXTRAS: (Any,)} if hasattr(after, EXTRAS) else {}
             return [
                 (name, get_field(before, name, None), get_field(after, name, None), declared[name]) for name in declared
             ]
         tag = getattr(getattr(after, "__struct_config__", None), "tag_field", None)
-        names = {tag, *(field.stored_name for field in fields.values()), *(getattr(after, _EXTRAS, None) or ())}
+        names = {tag, *(field.stored_name for field in fields.values()), *(getattr(after, EXTRAS, None) or ())}
         if not isinstance(before, dict) or not before.keys() <= names:
             return None
         # A dict is the input of a new record, so validators may change its scalars.

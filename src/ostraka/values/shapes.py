@@ -17,6 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
+from ostraka.values.pydantic_internals import FIELDS_SET
+
 MAX_DEPTH: Final = 200  # Levels of nested values. Python's stack has room for recursive functions on them.
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -139,4 +141,4 @@ def set_field(record: Any, name: str, value: Any) -> None:
 
 
 def _has_model_field(record: Any, name: str) -> bool:
-    return hasattr(record, "__pydantic_fields_set__") and name in vars(record)
+    return hasattr(record, FIELDS_SET) and name in vars(record)

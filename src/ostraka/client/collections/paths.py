@@ -13,6 +13,7 @@ import msgspec
 
 from ostraka.client.collections.keys import Step
 from ostraka.values.declarations import DeclaredField, Types, classes_of, fields_of, hints_of, item_types, types_of
+from ostraka.values.pydantic_internals import IS_ROOT_MODEL, decorators_of, field_infos
 
 _LISTS: Final = (
     list,
@@ -96,19 +97,18 @@ def _is_list(annotation: Any) -> bool:
 
 def _is_object(cls: Any) -> bool:
     """False for a record whose JSON does not have its fields by name."""
-    serializers = getattr(getattr(cls, "__pydantic_decorators__", None), "model_serializers", {})
     return not (
-        getattr(cls, "__pydantic_root_model__", False)
+        getattr(cls, IS_ROOT_MODEL, False)
         or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
-        or any(serializer.info.mode == "plain" for serializer in serializers.values())
+        or any(serializer.info.mode == "plain" for serializer in decorators_of(cls, "model_serializers"))
     )
 
 
 def _has_serializer(record: Any, name: str) -> bool:
     """True if pydantic lets the program write the JSON of this field."""
-    if name not in (fields := getattr(record, "__pydantic_fields__", {})):
+    if name not in (fields := field_infos(record)):
         return False
-    decorators = record.__pydantic_decorators__.field_serializers.values()
+    decorators = decorators_of(record, "field_serializers")
     annotations = [fields[name].annotation, *fields[name].metadata]
     for annotation in annotations:
         annotations += get_args(annotation)

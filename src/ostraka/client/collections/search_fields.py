@@ -22,6 +22,7 @@ from ostraka.client.collections.keys import KeyField, Kind, encode_key, field_va
 from ostraka.client.collections.paths import Part, parts_of
 from ostraka.errors import Refused
 from ostraka.values.declarations import classes_of, fields_of, is_model
+from ostraka.values.pydantic_internals import partial_model, validator_of
 from ostraka.values.shapes import SCALARS, get_field
 from ostraka.values.typed_json.frozen_dates import real_class, real_value
 from ostraka.values.typed_json.hooks import hooks_of
@@ -194,8 +195,8 @@ class SearchField:
         field, *keys = self._inner
         if self._is_model and not keys and not field.lists:
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
-                row = _partial_model(self._record, {})
-                self._record.__pydantic_validator__.validate_assignment(row, field.name, value)
+                row = partial_model(self._record, {})
+                validator_of(self._record).validate_assignment(row, field.name, value)
                 if self._serialized(typed := get_field(row, field.name)) == _plain(value):
                     return typed
         raise ValueError("it has another type")
@@ -229,7 +230,7 @@ class SearchField:
     def _dumped_alone(self, value: Any) -> dict[str, Any] | None:
         """The JSON of a model that has only this field. None: a serializer fails, as if it needs other fields."""
         name = self._inner[0].name
-        row = _partial_model(self._record, {name: value})
+        row = partial_model(self._record, {name: value})
         try:
             document = row.model_dump_json(include={name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:
@@ -264,13 +265,6 @@ def _is_day(value: Any) -> bool:
     with suppress(TypeError, ValueError):
         return bool(date.fromisoformat(_plain(value)))
     return False
-
-
-def _partial_model(model: Any, fields: dict[str, Any]) -> Any:
-    """An instance with only these fields. None of the class's code runs."""
-    row = model.__new__(model)
-    row.__setstate__({"__dict__": fields, "__pydantic_fields_set__": set(fields)})
-    return row
 
 
 def _converted(value: Any, kind: Any) -> Any:

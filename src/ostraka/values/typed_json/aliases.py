@@ -22,6 +22,7 @@ import msgspec
 
 from ostraka.values.declarations import is_table
 from ostraka.values.differences import parts_of
+from ostraka.values.pydantic_internals import FIELDS_SET, core_schema_of, field_infos
 
 Schema = dict[str, Any]
 KeyPath = list[Any]  # The keys and positions that lead to a field's value in the input.
@@ -67,8 +68,8 @@ class AliasedInput:
     def require_placed(self, result: Any) -> None:
         """Raise ValueError if a model in the result has kept its default for a key that could not be moved."""
         for record in parts_of(result) if self._unplaced else ():
-            for name, info in getattr(type(record), "__pydantic_fields__", {}).items():
-                is_set = name in getattr(record, "__pydantic_fields_set__", [name])
+            for name, info in field_infos(type(record)).items():
+                is_set = name in getattr(record, FIELDS_SET, [name])
                 if name in self._unplaced and not is_set and info.validation_alias not in (None, name):
                     raise ValueError(
                         f"{type(record).__name__} would ignore the key {name!r}: give its alias, or an instance, or "
@@ -187,7 +188,7 @@ def _field_place(kind: Any, name: str) -> _Place:
 
 
 def _schema_of(kind: Any) -> Schema:
-    return dict(kind.__pydantic_core_schema__)  # This builds the schema of a class with `defer_build`.
+    return dict(core_schema_of(kind))  # This builds the schema of a class with `defer_build`.
 
 
 def _alternatives(place: _Place, definitions: dict[str, Schema]) -> Iterator[_Place]:

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from ostraka.values.declarations import is_model
+from ostraka.values.pydantic_internals import decorators_of, is_pydantic
 from ostraka.values.typed_json.aliases import schemas_of
 
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
@@ -17,20 +18,14 @@ def hooks_of(kind: Any) -> list[Any]:
     """The methods that run after a record's fields have got their values, those of base classes first."""
     own = [base for base in reversed(kind.__mro__) if not base.__module__.startswith("pydantic.main")]
     hooks = [vars(base)[name] for base in own for name in _HOOKS if name in vars(base)]
-    return hooks + [validator.func for validator in model_validators_of(kind)]
-
-
-def model_validators_of(kind: Any) -> list[Any]:
-    """pydantic's validators of a whole model or dataclass."""
-    decorators = getattr(kind, "__pydantic_decorators__", None)
-    return list(decorators.model_validators.values()) if decorators else []
+    return hooks + [validator.func for validator in decorators_of(kind, "model_validators")]
 
 
 def may_change_fields(kind: Any) -> bool:
     """False if a class only converts values to their types, and checks constraints."""
     if hooks_of(kind):
         return True
-    return hasattr(kind, "__pydantic_validator__") and any(map(_runs_code, schemas_of(kind)))
+    return is_pydantic(kind) and any(map(_runs_code, schemas_of(kind)))
 
 
 def _runs_code(schema: dict[str, Any]) -> bool:
@@ -46,7 +41,7 @@ def run_hooks(record: Any) -> None:
         record.model_post_init(None)
     elif hook := getattr(record, "__post_init__", None) or getattr(record, "__attrs_post_init__", None):
         hook()
-    for validator in model_validators_of(kind):
+    for validator in decorators_of(kind, "model_validators"):
         if validator.info.mode == "after":
             takes_info = len(signature(validator.func).parameters) > 1
             validator.func(record, *[SimpleNamespace(context=None, mode="json")] * takes_info)

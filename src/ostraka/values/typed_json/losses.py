@@ -10,6 +10,7 @@ from typing import Any
 
 from ostraka.values.declarations import Types, fields_of, is_model
 from ostraka.values.differences import Difference, Steps, differences, is_same_data, parts_of
+from ostraka.values.pydantic_internals import decorators_of
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json import plain
 
@@ -79,9 +80,8 @@ def _has_same_json(before: Any, after: Any) -> bool:
 
 def _has_serializers(model: Any) -> bool:
     options = [option for info in model.model_fields.values() for option in info.metadata]
-    decorators = model.__pydantic_decorators__
     is_annotated = any(type(option).__name__.endswith("Serializer") for option in options)
-    return bool(is_annotated or decorators.field_serializers or decorators.model_serializers)
+    return bool(is_annotated or decorators_of(model, "field_serializers") or decorators_of(model, "model_serializers"))
 
 
 def _secrets_in(value: Any) -> list[Any]:

@@ -10,6 +10,7 @@ import msgspec
 
 from ostraka.values.declarations import DeclaredField, fields_of, is_model
 from ostraka.values.differences import ATOMS, SEQUENCES, SETS, Steps
+from ostraka.values.pydantic_internals import IS_ROOT_MODEL
 from ostraka.values.shapes import field_names, get_field
 from ostraka.values.typed_json import plain
 
@@ -37,7 +38,7 @@ class Node:
 
     @property
     def is_root_model(self) -> bool:
-        return getattr(self.value, "__pydantic_root_model__", False)
+        return getattr(self.value, IS_ROOT_MODEL, False)
 
     @property
     def parts(self) -> dict[str | int, Node]:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.values.declarations import is_model
+from ostraka.values.pydantic_internals import serializer_of, validator_of
 from ostraka.values.typed_json.aliases import with_aliases
 from ostraka.values.typed_json.frozen_dates import real_class, real_value
 
@@ -17,7 +18,7 @@ def encode(value: Any) -> bytes:
     """The JSON of a value, without pydantic's aliases. Raises TypeError or ValueError."""
     kind: Any = type(value)
     if _has_pydantic_method(kind, "model_dump_json"):
-        return value.__pydantic_serializer__.to_json(value, by_alias=False, round_trip=True, warnings=False)  # type: ignore[no-any-return]
+        return serializer_of(value).to_json(value, by_alias=False, round_trip=True, warnings=False)  # type: ignore[no-any-return]
     return _encode(value)
 
 
@@ -42,8 +43,7 @@ def _has_pydantic_method(kind: Any, name: str) -> bool:
 
 
 def _validate_json(model: Any, data: bytes) -> Any:
-    # The validator is not kept, since `model_rebuild` replaces it.
-    return model.__pydantic_validator__.validate_json(data, by_alias=False, by_name=True)
+    return validator_of(model).validate_json(data, by_alias=False, by_name=True)
 
 
 def _encode_other(value: Any) -> Any:

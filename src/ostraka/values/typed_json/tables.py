@@ -14,6 +14,7 @@ from typing import Any
 
 from ostraka.values.declarations import fields_of, is_model, is_table
 from ostraka.values.differences import parts_of
+from ostraka.values.pydantic_internals import PRIVATE, field_infos, is_pydantic, validator_of
 from ostraka.values.shapes import get_field, set_field
 from ostraka.values.typed_json.aliases import AliasedInput
 from ostraka.values.typed_json.relationships import mark_unloaded, refuse_lost_relationships
@@ -48,19 +49,19 @@ def convert_tables(value: Any) -> None:
 
 
 def is_pydantic_dataclass(kind: Any) -> bool:
-    return hasattr(kind, "__pydantic_validator__") and not is_model(kind)
+    return is_pydantic(kind) and not is_model(kind)
 
 
 def validate_dataclass(record: Any) -> None:
     """Validate a dataclass of pydantic, in place. Raises ValueError."""
     kind: Any = type(record)
-    declared = kind.__pydantic_fields__
+    declared = field_infos(kind)
     if any(info.init_var for info in declared.values()):  # It is not stored, so the constructor can't run again.
         return
     given = {name: getattr(record, name) for name, info in declared.items() if info.init is not False}
     # As in a table, a default need not fit its type.
     given = {name: part for name, part in given.items() if not (part is None and declared[name].default is None)}
-    checked = kind.__pydantic_validator__.validate_python(given, strict=False, by_alias=False, by_name=True)
+    checked = validator_of(kind).validate_python(given, strict=False, by_alias=False, by_name=True)
     for name in declared:
         set_field(record, name, getattr(checked, name, None))
 
@@ -77,14 +78,14 @@ def _validate(record: Any) -> None:
     # With `self_instance`, pydantic skips the constructor. The values are those of JSON, so strict fields must convert.
     checked = kind.__new__(kind)
     try:
-        kind.__pydantic_validator__.validate_python(
+        validator_of(kind).validate_python(
             given | (record.model_extra or {}), self_instance=checked, strict=False, by_alias=False, by_name=True
         )
     except AttributeError:  # The fields are valid, but a validator needs SQLAlchemy's state, which `checked` lacks.
         _convert(record)
     else:
         vars(record).update({name: vars(checked)[name] for name in kind.model_fields})
-        object.__setattr__(record, "__pydantic_private__", checked.__pydantic_private__)
+        object.__setattr__(record, PRIVATE, getattr(checked, PRIVATE))
 
 
 def _convert(record: Any) -> None:

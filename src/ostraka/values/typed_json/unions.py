@@ -18,6 +18,7 @@ import msgspec
 
 from ostraka.values.declarations import Types, classes_of, fields_of, item_types, records_in
 from ostraka.values.differences import SETS, Steps
+from ostraka.values.pydantic_internals import is_pydantic
 from ostraka.values.typed_json import unchecked
 from ostraka.values.typed_json.corrections import SUFFIX, checksum_of, without_corrections
 from ostraka.values.typed_json.nodes import Node
@@ -26,7 +27,7 @@ from ostraka.values.typed_json.nodes import Node
 def has_unions(types: Types) -> bool:
     """True if pydantic may have to choose. msgspec allows only unions whose JSON decides."""
     records = records_in(types)
-    if not any(hasattr(record, "__pydantic_validator__") for record in records):
+    if not any(map(is_pydantic, records)):
         return False
     annotations = [field.types for kind in records for field in (fields_of(kind) or {}).values()]
     for annotation in annotations:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ostraka.values.pydantic_internals import EXTRAS
 from ostraka.values.typed_json import plain
 from ostraka.values.typed_json.corrections import SUFFIX, is_correction
 from ostraka.values.typed_json.nodes import Node
@@ -32,7 +33,7 @@ def unknown_fields(old: Node, new: Node, is_converted: bool = False) -> Iterator
     for name in _unknown_names(old):
         if name not in new.json:
             yield UnknownField(new.json, {key: old.json[key] for key in (name, name + SUFFIX) if key in old.json})
-    for name in getattr(old.value, "__pydantic_extra__", None) or ():  # The model has the field, but not its type.
+    for name in getattr(old.value, EXTRAS, None) or ():  # The model has the field, but not its type.
         if name in new.json and (key := name + SUFFIX) in old.json:
             yield UnknownField(new.json, {key: old.json[key]})
     if isinstance(old.json, list) and "root" not in old.parts:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 import pytest
 
 from ostraka.client import AsyncClient, unique
+from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
-from ostraka.client.transactions import CommitSessions
 from ostraka.errors import (
     AlreadyExists,
     Conflict,

@@ -10,7 +10,7 @@ import pytest
 
 from ostraka.client import AsyncClient, unique
 from ostraka.client.collections import bulk
-from ostraka.client.transactions import CommitSessions
+from ostraka.client.commit_sessions import CommitSessions
 from ostraka.errors import Conflict, OutcomeUnknown, PartlyDeleted, TooLarge, Unavailable
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from ostraka.client import AsyncClient, unique
+from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
-from ostraka.client.transactions import CommitSessions
 from ostraka.errors import AlreadyExists, OutcomeUnknown, PermissionDenied, Refused
 from tests.costs.one_member import simulate
 from tests.costs.requests import Data

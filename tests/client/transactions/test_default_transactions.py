@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, Client, transactions
+from ostraka.client import AsyncClient, Client
 from ostraka.client.connections.calls import Calls
 from ostraka.errors import Conflict, Interrupted, LeaseNotFound, NotOwner, Refused
 from tests.conftest import CONSENSUS
@@ -154,8 +154,8 @@ async def test_more_transactions_than_a_member_has_reservations_all_commit(endpo
 
 
 def test_a_function_with_the_last_slot_can_wait_for_another_transaction(endpoint, monkeypatch):
-    monkeypatch.setattr(transactions, "MAX_RESERVING", 1)
-    monkeypatch.setattr(transactions, "SLOT_TIMEOUT", 0.05)
+    monkeypatch.setattr("ostraka.client.attempts.MAX_RESERVING", 1)
+    monkeypatch.setattr("ostraka.client.attempts.SLOT_TIMEOUT", 0.05)
     with Client(endpoint) as client:
 
         @client.transactional

@@ -11,9 +11,11 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client, Get, Order, SortBy
+from ostraka.client.attempts import MAX_ATTEMPTS
 from ostraka.client.kv import RANGE
+from ostraka.client.own_writes import UNCOMMITTED
 from ostraka.client.results import key_value
-from ostraka.client.transactions import MAX_ATTEMPTS, RESERVE_AFTER, UNCOMMITTED
+from ostraka.client.transactions import RESERVE_AFTER
 from ostraka.errors import (
     Compacted,
     Conflict,
@@ -126,7 +128,7 @@ async def test_a_scan_conflicts_only_with_changes_in_its_pages() -> None:
 
 
 async def test_former_pairs_of_many_written_keys_are_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ostraka.client.transactions.MAX_CONCURRENT_READS", 10)
+    monkeypatch.setattr("ostraka.client.transaction_view.MAX_CONCURRENT_READS", 10)
     keyspace = Keyspace(**{f"old{number}": "" for number in range(30)})
     async with keyspace.server() as member, connect(member) as client, client.transaction() as t:
         for number in range(25):
@@ -383,7 +385,7 @@ async def test_a_function_with_several_conflicts_locks_its_keys_before_it_reads_
 
 
 async def test_a_function_ends_after_the_last_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ostraka.client.transactions.MAX_RETRY_PAUSE", 0)
+    monkeypatch.setattr("ostraka.client.attempts.MAX_RETRY_PAUSE", 0)
     keyspace = Keyspace(a="0")
     async with keyspace.server() as member, connect(member) as client:
 

@@ -16,12 +16,13 @@ from msgspec.structs import replace
 
 from ostraka.admin.reporter import Reporter
 from ostraka.admin.undo.plan import Kind, Plan, PlannedWrite, kind_of
-from ostraka.client import AsyncClient, AsyncTransaction, Client, KeyValue
+from ostraka.client import AsyncClient, Client, KeyValue
 from ostraka.client.access import wait_for
 from ostraka.client.collections.entries import IndexEntries
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.schema import Schema
 from ostraka.client.collections.steps import read_all
+from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.errors import AlreadyExists, Refused, TooLarge
 from ostraka.model import key_layouts
 
@@ -55,7 +56,7 @@ def write_plan(client: Client, plan: Plan, reporter: Reporter) -> int:
 
 async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
     try:
-        return await client.transactional(_write_batch)(plan, batch)
+        return await transact_rows(client, _write_batch, plan, batch)
     except TooLarge as error:
         if half := len(batch) // 2:
             return await _commit(client, plan, batch[:half]) + await _commit(client, plan, batch[half:])
@@ -70,20 +71,18 @@ async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]
         return [(key, f"it needs a higher --max-request-bytes: {error}")]
 
 
-async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
+async def _write_batch(t: RowTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
     pairs = await asyncio.gather(*[t.get(change.key) for change in batch])
-    t._pairs.update({change.key: pair for change, pair in zip(batch, pairs, strict=True)})
+    t.pairs.update({change.key: pair for change, pair in zip(batch, pairs, strict=True)})
     skipped = []
     for write, pair in zip(batch, pairs, strict=True):
-        if await t._value(write.key) != write.value:
-            earlier = dict(t._writes)
+        if await t.value(write.key) != write.value:
             try:
                 if _has_new_lease(write, pair):
                     raise ValueError(_CHANGED)
-                await _write(t, plan, write)
+                with t.all_or_nothing():
+                    await _write(t, plan, write)
             except (AlreadyExists, ValueError) as error:
-                t._writes.clear()
-                t._writes.update(earlier)
                 skipped.append((write.key, str(error)))
     return skipped
 
@@ -97,16 +96,16 @@ def _has_new_lease(write: PlannedWrite, pair: KeyValue | None) -> bool:
     return write.before is not None and pair is not None and pair.lease != 0
 
 
-async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
+async def _write(t: RowTransaction, plan: Plan, write: PlannedWrite) -> None:
     """Write one key. Raises AlreadyExists or ValueError if it must stay as it is."""
     kind = kind_of(write.key)
     name = write.key.partition(key_layouts.COLLECTION)[0]
-    current = await t._value(write.key)
-    schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + key_layouts.SCHEMA))
+    current = await t.value(write.key)
+    schema = None if kind is Kind.PLAIN else _schema_in(name, await t.value(name + key_layouts.SCHEMA))
     if (schema is None or kind is Kind.ROW) and not write.may_replace(current):
         raise ValueError(_CHANGED)
     if schema is None or (kind is Kind.SCHEMA and current is None):
-        t._set(write.key, write.value)
+        t.set(write.key, write.value)
     elif kind is Kind.ROW:
         await _Collection(t, name, schema).write_row(write, plan)
     elif kind is Kind.ENTRY:
@@ -128,7 +127,7 @@ def _schema_in(name: bytes, value: bytes | None) -> Schema | None:
 class _Collection:
     """A collection in one transaction. Plain puts and deletions may have damaged its indexes."""
 
-    def __init__(self, t: AsyncTransaction, name: bytes, schema: Schema) -> None:
+    def __init__(self, t: RowTransaction, name: bytes, schema: Schema) -> None:
         self._t: Final = t
         self._entries: Final = IndexEntries(name.decode())
         self._rows: Final = self._entries.row_prefix
@@ -144,7 +143,7 @@ class _Collection:
         for write in writes:
             async for owner in self._owners(write):
                 other = plan.get(owner)
-                if other is not None and other not in writes and other.may_replace(await self._t._value(owner)):
+                if other is not None and other not in writes and other.may_replace(await self._t.value(owner)):
                     writes.append(other)
             if len(writes) > MAX_EXCHANGING_ROWS:
                 raise Refused(
@@ -162,26 +161,26 @@ class _Collection:
                 entries = sorted(self._entries.entries(index, write.key.removeprefix(self._rows), write.value))
                 await read_all(self._t, entries)
                 for entry in entries:
-                    if owner := await self.repair_entry(entry, [await self._t._value(entry)]):
+                    if owner := await self.repair_entry(entry, [await self._t.value(entry)]):
                         yield self._rows + owner
 
     async def _set(self, key: bytes, row: bytes | None) -> None:
         changed = await self._entries.changed_entries(self._t, self._indexes, key.removeprefix(self._rows), row)
         for entry, value in changed.items():
-            self._t._set(entry, value)
-        self._t._set(key, row)
+            self._t.set(entry, value)
+        self._t.set(key, row)
 
     async def repair_entry(self, entry: bytes, keys: Sequence[bytes | None]) -> bytes | None:
         """Point an entry to the first of these rows that needs it, or delete it. Returns its value."""
         owner = None
         for key in filter(None, reversed(keys)):
-            row = await self._t._value(self._rows + key)
+            row = await self._t.value(self._rows + key)
             if row is not None and (key, row) not in self._needed:
                 self._needed[key, row] = set(self._entries_of(key, row))
             if row is not None and entry in self._needed[key, row]:
                 owner = key
-        if owner != await self._t._value(entry):
-            self._t._set(entry, owner)
+        if owner != await self._t.value(entry):
+            self._t.set(entry, owner)
         return owner
 
     def _entries_of(self, key: bytes, row: bytes) -> Iterator[bytes]:

@@ -38,6 +38,7 @@ from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.row_transaction import RowTransaction, read_only, rows_in, transact_rows
 from ostraka.client.transactional import is_in_function
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.watch import Bookmark
@@ -111,7 +112,7 @@ class AsyncCollection(Generic[Row]):
         self._guarded: Final = GuardedWrites(client)
         self._building = asyncio.Lock()
         self._zones: Final = ZoneCheck(client, self._indexes.row_prefix)
-        self._transaction: AsyncTransaction | None = None
+        self._transaction: RowTransaction | None = None
         self._reader = self._reader_in(None)
         forks.register(self)
 
@@ -120,10 +121,11 @@ class AsyncCollection(Generic[Row]):
 
     def within(self, transaction: AsyncTransaction) -> Self:
         """This collection in a transaction of the same client: `await orders.within(t).put(order)`."""
-        if transaction._calls is not self._client._calls:
+        t = rows_in(transaction)
+        if not t.belongs_to(self._client):
             raise ValueError("the transaction belongs to another client than the collection: use one client for both")
         bound = copy.copy(self)
-        bound._transaction, bound._reader = transaction, self._reader_in(transaction)
+        bound._transaction, bound._reader = t, self._reader_in(t)
         return bound
 
     @_awaited_read
@@ -134,8 +136,7 @@ class AsyncCollection(Generic[Row]):
                 return (await self._reader.row(pair.key, pair.value))[0]
         if not self._indexes.is_key_checked:
             # In the program's transaction, these reads would cause conflicts.
-            async with self._client.transaction() as t:
-                await self._indexes.check_lookup(t)
+            await self._indexes.check_lookup(read_only(self._client))
         return None
 
     @_awaited_read
@@ -153,7 +154,7 @@ class AsyncCollection(Generic[Row]):
         replacements: dict[bytes | None, bytes] = {}  # Another attempt runs no validators for the same stored row.
 
         async def put(t: Changes) -> None:
-            if (stored := await t._value(self._indexes.row_prefix + key)) not in replacements:
+            if (stored := await t.value(self._indexes.row_prefix + key)) not in replacements:
                 replacements[stored] = replacing(stored)
             await self._indexes.write_row(t, key, replacements[stored])
 
@@ -199,7 +200,7 @@ class AsyncCollection(Generic[Row]):
         data = replacing(None)
 
         async def insert(t: Changes) -> None:
-            if await t._value(self._indexes.row_prefix + key) is not None:
+            if await t.value(self._indexes.row_prefix + key) is not None:
                 given = ", ".join(f"{name}={get_field(row, name)!r}" for name in self._type.key_names)
                 raise AlreadyExists(f"{self.name} has the row {given} already: use put() to replace it")
             await self._indexes.write_row(t, key, data)
@@ -268,7 +269,7 @@ class AsyncCollection(Generic[Row]):
     async def _stored_row(self, t: Changes, spellings: Sequence[bytes]) -> tuple[bytes, bytes] | None:
         """The encoded key and the JSON of the row with one of these keys, or None."""
         for encoded in spellings:
-            if (stored := await t._value(self._indexes.row_prefix + encoded)) is not None:
+            if (stored := await t.value(self._indexes.row_prefix + encoded)) is not None:
                 return encoded, stored
         await self._indexes.check_lookup(t)
         return None
@@ -364,15 +365,15 @@ class AsyncCollection(Generic[Row]):
         await to_loop()
         async with self._building:
             for index in self._indexes.declared:
-                while not await self._client.transactional(build_step)(self._indexes, index):
+                while not await transact_rows(self._client, build_step, self._indexes, index):
                     pass
 
     async def drop_index(self, index: Names | Unique) -> None:
         """Remove an index, in many small transactions. A program that still declares it builds it again."""
         fields = tuple(map(KeyField, self._type.stored_names(_names_of(index))))
         name = IndexSchema(fields, isinstance(index, Unique)).name
-        await self._client.transactional(begin_drop)(self._indexes, name)
-        while not await self._client.transactional(drop_step)(self._indexes, name):
+        await transact_rows(self._client, begin_drop, self._indexes, name)
+        while not await transact_rows(self._client, drop_step, self._indexes, name):
             pass
 
     async def rewrite(
@@ -415,7 +416,7 @@ class AsyncCollection(Generic[Row]):
                 "add .within(t). If it must survive a rollback, make it after the function"
             )
 
-    def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
+    def _reader_in(self, t: RowTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
 
     def _spellings(self, key: RowKey) -> list[bytes]:
@@ -437,29 +438,29 @@ class AsyncCollection(Generic[Row]):
         if guarded := await self._guarded.attempt(change, self._indexes.row_prefix + key, is_new):
             return guarded[0]
 
-        async def with_schema(t: AsyncTransaction) -> tuple[Result, SchemaPairs | None]:
+        async def with_schema(t: RowTransaction) -> tuple[Result, SchemaPairs | None]:
             return await change(t), await self._indexes.lasting(t)
 
         result, self._guarded.assumed = await self._change(with_schema, [(key, data)])
         return result
 
     async def _change(
-        self, change: Callable[[AsyncTransaction], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]
+        self, change: Callable[[RowTransaction], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]
     ) -> Result:
         """Run a change of rows in a transaction. `rows`: their keys, each with its new JSON or None."""
         adds = any(data is not None for _, data in rows)
 
-        async def run(t: AsyncTransaction) -> Result:
-            async with t._exclusive:
+        async def run(t: RowTransaction) -> Result:
+            async with t.exclusive:
                 await self._indexes.load_for_write(t, rows)
                 for index in self._indexes.declared:
                     if adds or not await self._indexes.is_needless(t, index):
                         await self._require_ready(t, index)
                 return await change(t)
 
-        return await (self._client._transact(run) if self._transaction is None else run(self._transaction))
+        return await (transact_rows(self._client, run) if self._transaction is None else run(self._transaction))
 
-    async def _require_ready(self, t: AsyncTransaction, index: IndexSchema) -> None:
+    async def _require_ready(self, t: RowTransaction, index: IndexSchema) -> None:
         """Build a missing index. A small collection needs one step, which is done in this transaction."""
         if not await build_step(t, self._indexes, index):
             await self.build_indexes()

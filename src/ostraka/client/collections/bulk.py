@@ -21,7 +21,8 @@ from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import STEP_BYTES
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
-from ostraka.client.transactions import AsyncTransaction, SnapshotCompacted
+from ostraka.client.row_transaction import RowTransaction
+from ostraka.client.transaction_view import SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
 
 if TYPE_CHECKING:
@@ -124,11 +125,11 @@ class BulkWrite(_Bulk, Generic[Row]):
         if written.refusal is not None:
             raise written.refusal
 
-    async def _write(self, rows: Sequence[EncodedRow], t: AsyncTransaction) -> _Written:
+    async def _write(self, rows: Sequence[EncodedRow], t: RowTransaction) -> _Written:
         schema = await self._indexes.checked_schema(t)
         for position, row in enumerate(rows):
             try:
-                stored = await t._value(self._indexes.row_prefix + row.key)
+                stored = await t.value(self._indexes.row_prefix + row.key)
                 if stored is not None and not self._replaces:
                     exists = f"{self._indexes.name} has the row {key_as_text(row.key)} already"
                     raise AlreadyExists(f"{exists}: use put_many() to replace it")
@@ -183,7 +184,7 @@ class BulkDelete(_Bulk, Generic[Row]):
             raise
         self._taken = self.done
 
-    async def _write(self, found: Sequence[Found], t: AsyncTransaction) -> int:
+    async def _write(self, found: Sequence[Found], t: RowTransaction) -> int:
         schema = await self._indexes.checked_schema(t)
         index = self._plan.index and schema.indexes.get(self._plan.index.name, self._plan.index)
         if index is not None:
@@ -191,7 +192,7 @@ class BulkDelete(_Bulk, Generic[Row]):
         reader = self._collection._reader_in(t)
         deleted = 0
         for _, key, scanned in found:
-            if (row := await t._value(key)) is None:
+            if (row := await t.value(key)) is None:
                 continue
             if self._plan.query is None:
                 is_selected = await self._is_in_ranges(t, index, key, row)
@@ -205,14 +206,14 @@ class BulkDelete(_Bulk, Generic[Row]):
                 deleted += 1
         return deleted
 
-    async def _remove_stale_entries(self, t: AsyncTransaction, found: Sequence[Found]) -> None:
+    async def _remove_stale_entries(self, t: RowTransaction, found: Sequence[Found]) -> None:
         """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""
-        without_row = [(entry, key) for entry, key, _ in found if await t._value(key) is None]
-        await t._load([entry for entry, _ in without_row])
+        without_row = [(entry, key) for entry, key, _ in found if await t.value(key) is None]
+        await t.load([entry for entry, _ in without_row])
         for entry, key in without_row:
             # Usually the entry was deleted with its row after the scan. A unique one may belong to another row now.
-            if await t._value(entry) == key.removeprefix(self._indexes.row_prefix):
-                t._set(entry, None)
+            if await t.value(entry) == key.removeprefix(self._indexes.row_prefix):
+                t.set(entry, None)
                 if not self._has_warned:
                     self._has_warned = True
                     log.warning(
@@ -220,7 +221,7 @@ class BulkDelete(_Bulk, Generic[Row]):
                         self._indexes.name,
                     )
 
-    async def _is_in_ranges(self, t: AsyncTransaction, index: IndexSchema | None, key: bytes, row: bytes) -> bool:
+    async def _is_in_ranges(self, t: RowTransaction, index: IndexSchema | None, key: bytes, row: bytes) -> bool:
         """True if a row belongs to the range that the keywords name. It need not fit the class."""
         if index is None:
             return self._is_certain(key, row)

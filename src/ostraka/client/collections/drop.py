@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.schema import Schema, decode_schema
 from ostraka.client.collections.steps import STEP_BYTES, next_step
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.model import key_layouts
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ async def drop(client: AsyncClient, indexes: Indexes) -> None:
     prefix = indexes.name.encode() + key_layouts.COLLECTION
     while await _is_large(client, prefix):
         after = None  # Without it, the server would pass over all deleted rows again in each step.
-        while after := await client.transactional(_shrink)(indexes, after):
+        while after := await transact_rows(client, _shrink, indexes, after):
             pass
     await client.delete(prefix=prefix)
 
@@ -39,16 +39,16 @@ async def _is_large(client: AsyncClient, prefix: bytes) -> bool:
     return all([await anext(keys, None) for _ in range(MAX_DELETED_KEYS + 1)])
 
 
-async def _shrink(t: AsyncTransaction, indexes: Indexes, after: bytes | None) -> bytes | None:
+async def _shrink(t: RowTransaction, indexes: Indexes, after: bytes | None) -> bytes | None:
     """Delete the next rows with their entries, and return the last one's key. Without any rows, delete other keys."""
     name = indexes.name.encode()
-    stored = await t._value(name + key_layouts.SCHEMA)
+    stored = await t.value(name + key_layouts.SCHEMA)
     schema = Schema(()) if stored is None else decode_schema(indexes.name, stored)
     last, size = None, 0
     for row in (await next_step(t, indexes.row_prefix, after))[0]:
         for key, value in (await indexes.writes_of(t, schema, row.key.removeprefix(indexes.row_prefix), None)).items():
             if value is None:
-                t._set(key, None)
+                t.set(key, None)
                 size += len(key)
         last = row.key
         if size >= STEP_BYTES:
@@ -56,5 +56,5 @@ async def _shrink(t: AsyncTransaction, indexes: Indexes, after: bytes | None) ->
     if last is None and after is None:
         for pair in (await next_step(t, name + key_layouts.COLLECTION, None))[0]:
             if pair.key not in (name + key_layouts.SCHEMA, name + key_layouts.FORMS):
-                t._set(pair.key, None)
+                t.set(pair.key, None)
     return last

@@ -12,7 +12,7 @@ import msgspec
 from ostraka.client.collections.keys import encode_key, field_values, is_incomplete, key_as_text
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import read_all
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction
 from ostraka.errors import AlreadyExists
 from ostraka.model import key_layouts
 
@@ -23,14 +23,14 @@ MAX_ROW_ENTRY_BYTES: Final = 512 << 10  # Their total size.
 class Values(Protocol):
     """The stored values on which the writes of a row depend. Usually, a transaction reads them."""
 
-    async def _value(self, key: bytes) -> bytes | None: ...
+    async def value(self, key: bytes) -> bytes | None: ...
 
 
 class Changes(Values, Protocol):
     """The reads and writes of a change of rows: a transaction, or the assumptions of a guarded write."""
 
-    def _revision_of(self, key: bytes) -> int: ...
-    def _set(self, key: bytes, value: bytes | None) -> None: ...
+    def revision_of(self, key: bytes) -> int: ...
+    def set(self, key: bytes, value: bytes | None) -> None: ...
 
 
 class IndexEntries:
@@ -60,7 +60,7 @@ class IndexEntries:
         document = None if row is None else self._document(key, row)
         before = None
         # A row that can't be in an index stops its build, so it must be possible to replace it.
-        if (stored := await t._value(self.row_prefix + key)) is not None:
+        if (stored := await t.value(self.row_prefix + key)) is not None:
             with suppress(ValueError):
                 before = self._document(key, stored)
         for index in indexes:
@@ -81,11 +81,11 @@ class IndexEntries:
         self, t: Values, index: IndexSchema, key: bytes, removed: list[bytes], added: list[bytes]
     ) -> dict[bytes, bytes | None]:
         writes: dict[bytes, bytes | None] = {}
-        if (len(removed) > 1 or len(added) > 1) and isinstance(t, AsyncTransaction):
+        if (len(removed) > 1 or len(added) > 1) and isinstance(t, RowTransaction):
             await read_all(t, [*(() if index.state == "ready" else removed), *(added if index.unique else ())])
         for entry in removed:
             # In an incomplete unique index, the entry may belong to another row with the same values.
-            if index.state == "ready" or await t._value(entry) == key:
+            if index.state == "ready" or await t.value(entry) == key:
                 writes[entry] = None
         for entry in added:
             if index.unique:
@@ -126,7 +126,7 @@ class IndexEntries:
         return entries
 
     async def require_unused(self, t: Values, index: IndexSchema, entry: bytes, key: bytes) -> None:
-        if (owner := await t._value(entry)) is not None and owner != key:
+        if (owner := await t.value(entry)) is not None and owner != key:
             fields = " and ".join(self._field_names.get(field.name, field.name) for field in index.fields)
             raise AlreadyExists(
                 f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}"

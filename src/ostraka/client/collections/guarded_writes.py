@@ -40,15 +40,15 @@ class _Assumptions:
         self.reads: Final[dict[bytes, KeyValue | None]] = {}
         self.writes: Final[dict[bytes, bytes | None]] = {}
 
-    async def _value(self, key: bytes) -> bytes | None:
+    async def value(self, key: bytes) -> bytes | None:
         assert not self.writes, "a change of one row reads before it writes"
         pair = self.reads[key] = self._pairs.get(key)
         return None if pair is None else pair.value
 
-    def _revision_of(self, key: bytes) -> int:
+    def revision_of(self, key: bytes) -> int:
         return 0 if (pair := self.reads[key]) is None else pair.mod_revision
 
-    def _set(self, key: bytes, value: bytes | None) -> None:
+    def set(self, key: bytes, value: bytes | None) -> None:
         self.writes[key] = value
 
     def request(self, with_schema_values: bool) -> etcd.TxnRequest:

@@ -15,12 +15,12 @@ from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import STEP_BYTES, next_step, read_all
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction
 from ostraka.errors import AlreadyExists, Refused
 from ostraka.model import key_layouts
 
 
-async def build_step(t: AsyncTransaction, indexes: Indexes, declared: IndexSchema) -> bool:
+async def build_step(t: RowTransaction, indexes: Indexes, declared: IndexSchema) -> bool:
     """Do the next step for an index that is not complete. Returns True if it is complete now."""
     if await indexes.is_ready(t, declared):
         return True
@@ -31,7 +31,7 @@ async def build_step(t: AsyncTransaction, indexes: Indexes, declared: IndexSchem
     if index is None:
         await indexes.store(t, declared.name, index := declared)
     progress = _progress_key(indexes, index)
-    rows, is_complete = await next_step(t, indexes.row_prefix, await t._value(progress))
+    rows, is_complete = await next_step(t, indexes.row_prefix, await t.value(progress))
     try:
         count = await _add_entries(t, indexes, index, rows)
     except (AlreadyExists, ValueError) as error:
@@ -40,13 +40,13 @@ async def build_step(t: AsyncTransaction, indexes: Indexes, declared: IndexSchem
             "declare the index, or remove the index with drop_index()"
         ) from None
     is_complete = is_complete and count == len(rows)
-    t._set(progress, None if is_complete else rows[count - 1].key)
+    t.set(progress, None if is_complete else rows[count - 1].key)
     if is_complete:
         await indexes.store(t, index.name, replace(index, state="ready"))
     return is_complete
 
 
-async def _add_entries(t: AsyncTransaction, indexes: Indexes, index: IndexSchema, rows: Sequence[KeyValue]) -> int:
+async def _add_entries(t: RowTransaction, indexes: Indexes, index: IndexSchema, rows: Sequence[KeyValue]) -> int:
     """Add the entries of the first rows, as many as fit one step. Returns the number of these rows."""
     added: list[tuple[bytes, bytes]] = []
     count = size = 0
@@ -55,7 +55,7 @@ async def _add_entries(t: AsyncTransaction, indexes: Indexes, index: IndexSchema
         if lacks_field(data, index.fields):
             data = await indexes.complete_row(t, row.key) or data
             if index.has_path and lacks_field(data, index.fields):
-                t._set(indexes.marks_of(index) + key, key)
+                t.set(indexes.marks_of(index) + key, key)
         entries = indexes.entries(index, key, data)
         size += entries_size(entries, key)
         if count and size > STEP_BYTES:
@@ -67,32 +67,32 @@ async def _add_entries(t: AsyncTransaction, indexes: Indexes, index: IndexSchema
     for entry, key in added:
         if index.unique:
             await indexes.require_unused(t, index, entry, key)
-        t._set(entry, key)
+        t.set(entry, key)
     return count
 
 
-async def begin_drop(t: AsyncTransaction, indexes: Indexes, name: str) -> None:
+async def begin_drop(t: RowTransaction, indexes: Indexes, name: str) -> None:
     """End the use and the updates of an index, if it exists."""
     if (index := (await indexes.schema(t)).indexes.get(name)) is not None:
         await indexes.store(t, name, replace(index, state="dropping"))
-        t._set(_progress_key(indexes, index), None)
+        t.set(_progress_key(indexes, index), None)
 
 
-async def drop_step(t: AsyncTransaction, indexes: Indexes, name: str) -> bool:
+async def drop_step(t: RowTransaction, indexes: Indexes, name: str) -> bool:
     """Remove some entries of an index that is dropping. Returns True if nothing is left to remove."""
     index = (await indexes.schema(t)).indexes.get(name)
     if index is None or index.state != "dropping":
         return True
     progress = _progress_key(indexes, index)
-    after = await t._value(progress)
+    after = await t.value(progress)
     for prefix in (indexes.marks_of(index), indexes.prefix_of(index)):  # In the order of their keys.
         pairs, is_last = await next_step(t, prefix, after)
         for pair in pairs:
-            t._set(pair.key, None)
+            t.set(pair.key, None)
         if not is_last:
-            t._set(progress, pairs[-1].key)
+            t.set(progress, pairs[-1].key)
             return False
-    t._set(progress, None)
+    t.set(progress, None)
     await indexes.store(t, name, None)
     return True
 

@@ -22,7 +22,8 @@ from ostraka.client.collections.row_types import RowType
 from ostraka.client.collections.schema import IndexSchema, Schema, SchemaPairs, decode_schema, signature
 from ostraka.client.collections.search_fields import Unsearchable
 from ostraka.client.collections.steps import TXN_OPERATIONS, next_step
-from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
+from ostraka.client.own_writes import UNCOMMITTED
+from ostraka.client.row_transaction import RowTransaction, read_only
 from ostraka.errors import Refused
 from ostraka.model import key_layouts
 
@@ -62,7 +63,7 @@ class Indexes(IndexEntries):
 
     async def schema(self, t: Values) -> Schema:
         """The stored schema. Raises Refused if it has another key."""
-        data = await t._value(self._schema_key)
+        data = await t.value(self._schema_key)
         known_data, known = self._parsed
         if data == known_data:
             return known
@@ -77,8 +78,8 @@ class Indexes(IndexEntries):
 
     async def schema_revision(self, t: Changes) -> int:
         """The revision of the schema's last change."""
-        await t._value(self._schema_key)
-        return t._revision_of(self._schema_key)
+        await t.value(self._schema_key)
+        return t.revision_of(self._schema_key)
 
     @property
     def is_key_checked(self) -> bool:
@@ -88,12 +89,11 @@ class Indexes(IndexEntries):
     async def check_forms(self, t: Changes, fields: Sequence[KeyField] = ()) -> None:
         """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
         await self.schema(t)
-        revision = t._revision_of(self._schema_key)
+        revision = t.revision_of(self._schema_key)
         names = self._unchecked(t, fields)
         if names and revision:
             # In the program's transaction, this read would cause conflicts.
-            async with self._client.transaction() as own:
-                pairs, is_last = await next_step(own, self.row_prefix, None, SAMPLE_ROWS)
+            pairs, is_last = await next_step(read_only(self._client), self.row_prefix, None, SAMPLE_ROWS)
             rows = [(pair.value, await self.is_validated(pair.mod_revision)) for pair in pairs]
             for name in names:
                 try:
@@ -117,7 +117,7 @@ class Indexes(IndexEntries):
 
     def _unchecked(self, t: Changes, fields: Sequence[KeyField]) -> list[str]:
         """The names of those among the key's fields and these whose form is not known to be right."""
-        revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
+        revision = t.revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
         return [field.name for field in (*self.key, *fields) if self._checked.get(field.name) != revision]
 
     async def is_validated(self, revision: int) -> bool:
@@ -128,11 +128,11 @@ class Indexes(IndexEntries):
             self._last_unvalidated = listing.revision
         return revision >= (self._first_validated or UNCOMMITTED)
 
-    async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
+    async def stored(self, t: RowTransaction, declared: IndexSchema) -> IndexSchema:
         """An index as the schema has it, or else as it is declared."""
         return (await self.schema(t)).indexes.get(declared.name, declared)
 
-    async def store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
+    async def store(self, t: RowTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
         schema = await self.schema(t)
         indexes = dict(schema.indexes)
@@ -140,9 +140,9 @@ class Indexes(IndexEntries):
             del indexes[name]
         else:
             indexes[name] = index
-        t._set(self._schema_key, msgspec.json.encode(replace(schema, indexes=indexes)))
+        t.set(self._schema_key, msgspec.json.encode(replace(schema, indexes=indexes)))
 
-    async def is_ready(self, t: AsyncTransaction, index: IndexSchema) -> bool:
+    async def is_ready(self, t: RowTransaction, index: IndexSchema) -> bool:
         """True if a declared index is complete."""
         stored = await self.stored(t, index)
         is_comparable = stored.state != "dropping" and stored.fields != index.fields
@@ -153,7 +153,7 @@ class Indexes(IndexEntries):
             )
         return stored.state == "ready"
 
-    async def is_needless(self, t: AsyncTransaction, index: IndexSchema) -> bool:
+    async def is_needless(self, t: RowTransaction, index: IndexSchema) -> bool:
         """True if an index is not complete, but there are no rows to find.
 
         A reader must not build it then. After a lost disk, its write would make the empty database refuse a restore.
@@ -162,9 +162,9 @@ class Indexes(IndexEntries):
 
     # ---- Writes of rows ----------------------------------------------------------------------------------------------
 
-    async def load_for_write(self, t: AsyncTransaction, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
+    async def load_for_write(self, t: RowTransaction, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Fetch all that `write_row` probably reads for these keys and rows, except for a transaction's later `put`."""
-        if self._forms_key in t._pairs and len(rows) == 1:
+        if self._forms_key in t.pairs and len(rows) == 1:
             return
         keys = [self._schema_key, self._forms_key]
         for key, row in rows:
@@ -173,15 +173,15 @@ class Indexes(IndexEntries):
                 if index.unique and row is not None:
                     with suppress(ValueError):  # `write_row` raises it.
                         keys += sorted(self.entries(index, key, row))
-        keys = [key for key in keys if key not in t._pairs and key not in t._writes]
+        keys = [key for key in keys if key not in t.pairs and key not in t.writes]
         for first in range(0, len(keys), TXN_OPERATIONS):
-            await t._load(keys[first : first + TXN_OPERATIONS])
+            await t.load(keys[first : first + TXN_OPERATIONS])
 
-    async def load_for_lookup(self, t: AsyncTransaction, entries: PairScan, count: int) -> None:
+    async def load_for_lookup(self, t: RowTransaction, entries: PairScan, count: int) -> None:
         """Fetch the first entries, their rows and the schema: with one request if the server maps ranges, or two."""
-        t._load_with_first_read(self.row_prefix, self._schema_key)
+        t.load_with_first_read(self.row_prefix, self._schema_key)
         first = await entries.peek(count)
-        await t._load([self._schema_key, *(self.row_prefix + pair.value for pair in first)])
+        await t.load([self._schema_key, *(self.row_prefix + pair.value for pair in first)])
 
     async def checked_schema(self, t: Changes) -> Schema:
         """The stored schema. Raises Refused unless this class may write rows for it."""
@@ -189,11 +189,11 @@ class Indexes(IndexEntries):
         await self.check_forms(t, schema.indexed)
         return schema
 
-    async def lasting(self, t: AsyncTransaction) -> SchemaPairs | None:
+    async def lasting(self, t: RowTransaction) -> SchemaPairs | None:
         """The schema that later writes may assume. None: it is new, or they must build an index or check its forms."""
         pairs = {}
         for key in (self._schema_key, self._forms_key):
-            if key in t._writes or (pair := t._pairs.get(key)) is None:
+            if key in t.writes or (pair := t.pairs.get(key)) is None:
                 return None
             pairs[key] = pair
         for index in self.declared:
@@ -208,14 +208,14 @@ class Indexes(IndexEntries):
         """
         writes = await self.writes_of(t, schema or await self.checked_schema(t), key, row)
         for name, value in writes.items():
-            t._set(name, value)
+            t.set(name, value)
 
     async def writes_of(self, t: Values, schema: Schema, key: bytes, row: bytes | None) -> dict[bytes, bytes | None]:
         """The writes that put or delete (None) a row. Raises AlreadyExists or ValueError."""
         writes = {self.row_prefix + key: row}
-        if await t._value(self._forms_key) is None:
+        if await t.value(self._forms_key) is None:
             writes[self._forms_key] = b"{}"
-        if await t._value(self._schema_key) is None:
+        if await t.value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
         in_use = [index for index in schema.indexes.values() if index.state != "dropping"]
         return writes | await self.changed_entries(t, in_use, key, row)
@@ -224,12 +224,12 @@ class Indexes(IndexEntries):
         """See `RowType.decode`."""
         return self._type.decode(key, data, (await self.schema(t)).indexed)
 
-    async def complete_row(self, t: AsyncTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
+    async def complete_row(self, t: RowTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
         """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit.
 
         `chosen`: the result for the JSON that a reader has seen.
         """
-        if (data := await t._value(key)) is None:
+        if (data := await t.value(key)) is None:
             return None
         try:
             completed = chosen.get(data) or (await self.decode(t, key, data))[1]

@@ -23,7 +23,7 @@ from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction
 from ostraka.errors import Refused
 from ostraka.system.signals import is_from_signal
 from ostraka.values.typed_json.nodes import node_of
@@ -50,8 +50,8 @@ class _TooManyToSort(Refused):
 class Lookup(Generic[Row]):
     """One call that reads a selection."""
 
-    _t: AsyncTransaction
-    _view: AsyncTransaction  # The same, without the writes that follow the scan's beginning.
+    _t: RowTransaction
+    _view: RowTransaction  # The same, without the writes that follow the scan's beginning.
 
     def __init__(self, collection: AsyncCollection[Row], plan: Plan, wrap: Wrap | None = None) -> None:
         self._collection: Final = collection
@@ -79,7 +79,7 @@ class Lookup(Generic[Row]):
             return
         scan = await self._open(None, READ_ROWS)
         while pairs := await scan.take(READ_ROWS):
-            self._t._check_open()
+            self._t.check_open()
             found = await self.read(pairs)
             for some in [found] if self._own is None else ([one] for one in found):
                 async for rows in self._decoded(await self.matching(some)):
@@ -147,7 +147,7 @@ class Lookup(Generic[Row]):
         for first in range(0, len(places), READ_ROWS):
             found = await self._fetch(places[first : first + READ_ROWS])
             for some in [found] if self._own is None else ([one] for one in found):
-                is_written = some[0][1] in self._t._writes
+                is_written = some[0][1] in self._t.writes
                 async for rows in self._decoded(await self.matching(some) if is_written else some):
                     yield rows
 
@@ -187,14 +187,13 @@ class Lookup(Generic[Row]):
             prefix = self._indexes.row_prefix
             return [(pair.key, pair.key if self.plan.index is None else prefix + pair.value, None) for pair in pairs]
         found = await self.read(pairs)
-        stale = [one for one in found if one[2] is None and one[1] not in self._t._writes]
+        stale = [one for one in found if one[2] is None and one[1] not in self._t.writes]
         return stale + await self.matching([one for one in found if one not in stale])
 
     async def read(self, pairs: Sequence[KeyValue]) -> list[Found]:
         """The rows of scanned pairs. A row with several entries in the ranges belongs to the first of them."""
         plan = self.plan
         if plan.index is None:
-            self._forget_reads()
             return [(pair.key, pair.key, pair.value) for pair in pairs]
         prefix = self._indexes.row_prefix
         places: list[Found] = [(pair.key, prefix + pair.value, None) for pair in pairs]
@@ -211,7 +210,7 @@ class Lookup(Generic[Row]):
         found = await self._fetch([place for place in places if known.get(place[1], place[0]) == place[0]])
         index = await self._indexes.stored(self._t, declared)
         for _, key, data in found:
-            scanned = self._view._writes[key].value if key in self._view._writes else data
+            scanned = self._view.writes[key].value if key in self._view.writes else data
             if scanned and key not in known:
                 with suppress(ValueError):  # A plain put has replaced the row.
                     entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), scanned)
@@ -221,17 +220,12 @@ class Lookup(Generic[Row]):
 
     async def _fetch(self, places: Sequence[Found]) -> list[Found]:
         """These rows with their JSON in the snapshot."""
-        self._forget_reads()
         keys = list(dict.fromkeys([key for _, key, _ in places]))
         stored: dict[bytes, bytes] = {}
         for first in range(0, len(keys), READ_ROWS):
-            pairs = await self._t._get_all(keys[first : first + READ_ROWS])
+            pairs = await self._t.get_all(keys[first : first + READ_ROWS])
             stored |= {pair.key: pair.value for pair in pairs if pair is not None}
         return [(position, key, stored.get(key)) for position, key, _ in places]
-
-    def _forget_reads(self) -> None:
-        if self._own is None:  # This transaction never commits, and its reads would grow with the selection.
-            self._t._reads.clear()
 
     async def matching(self, found: list[Found]) -> list[Found]:
         """Those of these rows that pass the filters, with the transaction's changes."""
@@ -240,7 +234,7 @@ class Lookup(Generic[Row]):
             return found
         matching: list[Found] = []
         for position, key, stored in found:
-            data = await t._value(key) if key in t._writes else self._existing(stored)
+            data = await t.value(key) if key in t.writes else self._existing(stored)
             if data is not None and await self.passes(self._reader, t, key, data, plan.filters):
                 matching.append((position, key, data))
         if not plan.functions or not matching:
@@ -261,7 +255,7 @@ class Lookup(Generic[Row]):
     async def passes(
         self,
         reader: RowReader[Row],
-        t: AsyncTransaction,
+        t: RowTransaction,
         key: bytes,
         data: bytes,
         tests: Sequence[FieldTest],
@@ -272,7 +266,7 @@ class Lookup(Generic[Row]):
         return all(test.holds(values[test.field], is_deletion) for test in tests)
 
     async def _values(
-        self, reader: RowReader[Row], t: AsyncTransaction, key: bytes, data: bytes | None, fields: Sequence[SearchField]
+        self, reader: RowReader[Row], t: RowTransaction, key: bytes, data: bytes | None, fields: Sequence[SearchField]
     ) -> dict[SearchField, list[Any]]:
         """The JSON values of these fields. For one that the row lacks, they are those that the class gives it."""
         try:
@@ -310,8 +304,8 @@ class Lookup(Generic[Row]):
             if len(complete) < len(wanted):
                 break
         for _, key, stored in found[done:]:
-            is_written = key in t._writes
-            if (data := await t._value(key) if is_written else self._existing(stored)) is not None:
+            is_written = key in t.writes
+            if (data := await t.value(key) if is_written else self._existing(stored)) is not None:
                 row, completed = await self._reader.row(key, data, t)
                 if (completed == data and not is_written) or await self._is_still_selected(key, completed):
                     yield [row]
@@ -354,7 +348,8 @@ class Lookup(Generic[Row]):
                 await self._check_values(t)
                 self._t = self._view = t
                 # Rows that come with their entries would pile up if they are used much later, or never.
-                t._maps_pages = not (ranges.is_sorted_by_client or self.plan.repeats_rows)
+                if not (ranges.is_sorted_by_client or self.plan.repeats_rows):
+                    t.load_with_later_pages()
                 return entries
         return await self.open_checked(after, page)
 
@@ -366,10 +361,10 @@ class Lookup(Generic[Row]):
         if checked is None:
             return PairScan([])
         if self._own is not None:  # Otherwise a later page would show the rows again that a loop has moved ahead.
-            self._view = checked._without_later_writes()
+            self._view = checked.without_later_writes()
         return self.plan.ranges.scan(self._view, after, self.plan.reverse, page)
 
-    async def _checked_transaction(self) -> AsyncTransaction | None:
+    async def _checked_transaction(self) -> RowTransaction | None:
         """A transaction in which the ranges have all selected rows. None: the collection is empty."""
         index = self.plan.index
         t = await self._reading_transaction()
@@ -379,7 +374,7 @@ class Lookup(Generic[Row]):
             await self._check_values(t)
         return t
 
-    async def _check_values(self, t: AsyncTransaction) -> None:
+    async def _check_values(self, t: RowTransaction) -> None:
         """Raise an error if the selection's values have another form than the rows', or differ in having a zone."""
         plan = self.plan
         if plan.index is not None:
@@ -390,12 +385,12 @@ class Lookup(Generic[Row]):
             await self._indexes.check_lookup(t, [test.field.stored for test in plan.filters])
         await self._collection._zones.check(plan.ranges)
 
-    async def _reading_transaction(self) -> AsyncTransaction | None:
+    async def _reading_transaction(self) -> RowTransaction | None:
         """A transaction in which the index is complete. None: it is not, but the collection is empty."""
         index = self.plan.index
         if self._own is not None:
             await to_loop()
-            async with self._own._exclusive:
+            async with self._own.exclusive:
                 if index is not None:
                     if await self._indexes.is_needless(self._own, index):
                         return None

@@ -12,7 +12,7 @@ from ostraka.api import etcd
 from ostraka.client.collections.bulk import BATCH_READS
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.row_types import Row
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction, read_only, transact_rows
 
 
 def key_list(keys: Iterable[Any]) -> list[Any]:
@@ -28,28 +28,27 @@ async def read_rows(reader: RowReader[Row], spellings: Sequence[Sequence[bytes]]
     candidates = [[indexes.row_prefix + encoded for encoded in of_key] for of_key in spellings]
     keys = list(dict.fromkeys(key for of_key in candidates for key in of_key))
 
-    async def read(t: AsyncTransaction) -> dict[bytes, bytes | None]:
-        values = {key: await t._value(key) for key in keys if key in t._writes}
+    async def read(t: RowTransaction) -> dict[bytes, bytes | None]:
+        values = {key: await t.value(key) for key in keys if key in t.writes}
         unwritten = [key for key in keys if key not in values]
         for first in range(0, len(unwritten), BATCH_READS):
             some = unwritten[first : first + BATCH_READS]
             values.update(zip(some, await _values(t, some), strict=True))
         return values
 
-    values = await (client._transact(read) if reader._own is None else read(reader._own))
+    values = await (transact_rows(client, read) if reader._own is None else read(reader._own))
     rows: list[Row | None] = []
     for of_key in candidates:
         stored = [(key, data) for key in of_key if (data := values[key]) is not None]
         rows.append((await reader.row(*stored[0]))[0] if stored else None)
     if any(row is None for row in rows) and not indexes.is_key_checked:
-        async with client.transaction() as t:  # In the program's transaction, these reads would cause conflicts.
-            await indexes.check_lookup(t)
+        await indexes.check_lookup(read_only(client))  # In the program's transaction, this would cause conflicts.
     return rows
 
 
-async def _values(t: AsyncTransaction, keys: Sequence[bytes]) -> list[bytes | None]:
-    if not t._snapshot:
-        return [None if pair is None else pair.value for pair in await t._get_all(keys)]
-    # After any later write, `_get_all` would need another request for each missing key.
-    replies = await t._ranges([etcd.RangeRequest(key=key) for key in keys])
+async def _values(t: RowTransaction, keys: Sequence[bytes]) -> list[bytes | None]:
+    if not t.snapshot:
+        return [None if pair is None else pair.value for pair in await t.get_all(keys)]
+    # After any later write, `get_all` would need another request for each missing key.
+    replies = await t.ranges([etcd.RangeRequest(key=key) for key in keys])
     return [reply.kvs[0].value if reply.kvs else None for reply in replies]

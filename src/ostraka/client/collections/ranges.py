@@ -18,7 +18,7 @@ from ostraka.client.collections.keys import NULL, TIME, encode_key, has_zone, in
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction
 from ostraka.values.shapes import SCALARS
 
 if TYPE_CHECKING:
@@ -120,14 +120,14 @@ class Ranges:
         """The common prefix of the keys that are sorted together with this one."""
         return self.base + b"".join(self._values(key)[: self._leading])
 
-    def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> PairScan:
+    def scan(self, t: RowTransaction, after: bytes | None, reverse: bool, page: int) -> PairScan:
         """The pairs in these ranges. `t` must get no further writes."""
         if self._ranked:
             return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
         bounds = reversed(self._bounds) if reverse else self._bounds
-        return PairScan([t.scan(*bound, after=after, reverse=reverse, page=page)._next_pairs for bound in bounds])
+        return PairScan([t.pages(*bound, after, reverse, page) for bound in bounds])
 
-    async def count(self, t: AsyncTransaction) -> int:
+    async def count(self, t: RowTransaction) -> int:
         """The number of keys in these ranges. The cluster counts them, unless a bound needs their ranks."""
         total = 0
         for start, end in self._to_sort if self._ranked else self._bounds:
@@ -138,7 +138,7 @@ class Ranges:
                     total += pair.key in self
         return total
 
-    async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
+    async def _sorted(self, t: RowTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
         for start, end in reversed(self._to_sort) if reverse else self._to_sort:
             async for group in self._groups(t, start, end, after, reverse):
                 for pair in sorted(group, key=lambda pair: self._rank(pair.key), reverse=reverse):
@@ -146,7 +146,7 @@ class Ranges:
                         yield pair
 
     async def _groups(
-        self, t: AsyncTransaction, start: bytes, end: bytes, after: bytes | None, reverse: bool
+        self, t: RowTransaction, start: bytes, end: bytes, after: bytes | None, reverse: bool
     ) -> AsyncIterator[list[KeyValue]]:
         if after is not None and reverse:
             end = min(end, prefix_end(self._group(after)))

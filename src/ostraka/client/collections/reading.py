@@ -24,7 +24,7 @@ from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import next_step
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.operations import prefix_end
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction, read_only, transact_rows
 from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
 from ostraka.values.typed_json.corrections import SUFFIX, is_correction
 
@@ -77,18 +77,18 @@ class RowReader(Generic[Row]):
     """Decodes and completes rows. `own`: the program's transaction."""
 
     def __init__(
-        self, client: AsyncClient, row_type: RowType[Row], indexes: Indexes, own: AsyncTransaction | None
+        self, client: AsyncClient, row_type: RowType[Row], indexes: Indexes, own: RowTransaction | None
     ) -> None:
         self._client: Final = client
         self._type: Final = row_type
         self._indexes: Final = indexes
         self._own: Final = own
 
-    async def transaction(self) -> AsyncTransaction:
+    async def transaction(self) -> RowTransaction:
         """The program's transaction, or a new one for reads, which needs no exit."""
-        return self._own or await self._client.transaction().__aenter__()
+        return self._own or read_only(self._client)
 
-    async def row(self, key: bytes, data: bytes, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
+    async def row(self, key: bytes, data: bytes, t: RowTransaction | None = None) -> tuple[Row, bytes]:
         """A stored row, and its complete JSON. `t`: a transaction to read the schema. Raises ValueError."""
         row, is_final = self._type.read(key, data)
         if is_final:
@@ -99,15 +99,15 @@ class RowReader(Generic[Row]):
             return row, data
         completion = _Completion(self, key, (await self._indexes.schema(t)).indexed, {data: completed})
         if self._own is not None:
-            completed = self._own._afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
+            completed = self._own.afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
         elif (stored := await completion.store()) is not None:
             completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
         return await self._indexes.decode(t, key, completed)
 
     async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
-        return await self._client.transactional(self._indexes.complete_row)(key, chosen)
+        return await transact_rows(self._client, self._indexes.complete_row, key, chosen)
 
-    async def complete_index(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> bool:
+    async def complete_index(self, t: RowTransaction, index: IndexSchema, ranges: Ranges) -> bool:
         """Complete the rows that a lookup would miss, since the index has them under a wrong default.
 
         Returns True if it has found any. Otherwise it takes one request at most, even if rows have None in the field.
@@ -127,9 +127,9 @@ class RowReader(Generic[Row]):
         ]
         has_found = False
         unfinished = []
-        for search, unrepairable, reply in zip(searches, known, await t._ranges(queries), strict=True):
+        for search, unrepairable, reply in zip(searches, known, await t.ranges(queries), strict=True):
             # An older snapshot or a restored backup can have additional entries that are not newer.
-            is_known = not reply.kvs and reply.count <= unrepairable.entries and t._snapshot >= unrepairable.revision
+            is_known = not reply.kvs and reply.count <= unrepairable.entries and t.snapshot >= unrepairable.revision
             if reply.count and not is_known:
                 has_found = True
                 await to_loop()
@@ -171,7 +171,7 @@ class RowReader(Generic[Row]):
             if misplaced:
                 await self._store_repairs(index, {key: repairs[key] for key in misplaced})
 
-    async def _searches(self, t: AsyncTransaction, index: IndexSchema, ranges: Ranges) -> list[_Search]:
+    async def _searches(self, t: RowTransaction, index: IndexSchema, ranges: Ranges) -> list[_Search]:
         stored = await self._indexes.stored(t, index)
         fields = [self._type.searched[field.name] for field in index.fields]
         searches = []
@@ -188,7 +188,7 @@ class RowReader(Generic[Row]):
                 searches += [_Search(prefix, position, may_write) for prefix in ranges.null_prefixes(position)]
         return searches
 
-    async def _complete_all(self, t: AsyncTransaction, index: IndexSchema, search: _Search) -> bool:
+    async def _complete_all(self, t: RowTransaction, index: IndexSchema, search: _Search) -> bool:
         """Complete the rows of a search, or remember that none can be repaired. False: some stay incomplete."""
         entries = unrepairable = 0
         has_unfit_rows = False
@@ -214,18 +214,18 @@ class RowReader(Generic[Row]):
                 repairs = {key: repairs.get(key, {}) for key in keys if key not in kept}
                 has_unfit_rows |= bool(kept)
             has_unfit_rows |= any(row.key not in repairs and lacks_field(row.value, null_field) for row in rows)
-            has_own_writes |= any(key in t._writes for key in keys)
+            has_own_writes |= any(key in t.writes for key in keys)
             entries += len(keys)
             unrepairable += len(keys) - len(repairs)
             if repairs and not await self._store_repairs(index, repairs):
                 return False  # Otherwise each lookup would try all of these rows again.
         if has_unfit_rows:
             return False
-        has_own_writes |= any(key.startswith(search.prefix) for key in t._writes)
+        has_own_writes |= any(key.startswith(search.prefix) for key in t.writes)
         if unrepairable == entries > 0 and not has_own_writes:
             if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
                 self._indexes.unrepairable.clear()
-            self._indexes.unrepairable[search] = Unrepairable(entries, t._snapshot)
+            self._indexes.unrepairable[search] = Unrepairable(entries, t.snapshot)
         return True
 
     def fits(self, key: bytes, data: bytes) -> bool:
@@ -236,7 +236,7 @@ class RowReader(Generic[Row]):
             return False
         return True
 
-    async def _repairs(self, t: AsyncTransaction, rows: Sequence[_StoredRow]) -> _Repairs:
+    async def _repairs(self, t: RowTransaction, rows: Sequence[_StoredRow]) -> _Repairs:
         """The rows that fit the class, and lack a default that must be stored."""
         repairs = {}
         for key, data in rows:
@@ -248,10 +248,10 @@ class RowReader(Generic[Row]):
     async def _store_repairs(self, index: IndexSchema, repairs: _Repairs) -> bool:
         """Store the defaults of rows, and remove their marks. Returns False if any of that is refused."""
         if self._own is not None:
-            async with self._own._exclusive:  # The lookup must find the rows in this transaction's snapshot.
-                await self._own._load(list(repairs))
+            async with self._own.exclusive:  # The lookup must find the rows in this transaction's snapshot.
+                await self._own.load(list(repairs))
                 for key, chosen in repairs.items():
-                    seen = self._own._afterwards.get(key)
+                    seen = self._own.afterwards.get(key)
                     await self._indexes.complete_row(self._own, key, chosen | (seen.chosen if seen else {}))
             return True
         duplicates = await self._duplicates(repairs)
@@ -284,27 +284,27 @@ class RowReader(Generic[Row]):
         """Store a row's defaults, and remove its mark. Returns the error if that is refused."""
         mark = self._indexes.marks_of(index) + key.removeprefix(self._indexes.row_prefix)
 
-        async def complete(t: AsyncTransaction) -> None:
-            await t._load([key, mark])
+        async def complete(t: RowTransaction) -> None:
+            await t.load([key, mark])
             await self._indexes.complete_row(t, key, chosen)
-            if await t._value(mark) is not None:
-                t._set(mark, None)
+            if await t.value(mark) is not None:
+                t.set(mark, None)
 
         try:
-            await self._client.transactional(complete)()
+            await transact_rows(self._client, complete)
         except (PermissionDenied, NoSpace, AlreadyExists) as error:
             return error
         return None
 
 
-async def _rows_of(t: AsyncTransaction, keys: Sequence[bytes]) -> list[_StoredRow]:
+async def _rows_of(t: RowTransaction, keys: Sequence[bytes]) -> list[_StoredRow]:
     """The existing rows with these keys, as the transaction sees them, usually with one request."""
     rows = []
-    for key, pair in zip(keys, await t._get_all(keys), strict=True):
-        if key not in t._writes:
+    for key, pair in zip(keys, await t.get_all(keys), strict=True):
+        if key not in t.writes:
             if pair is not None:
                 rows.append(_StoredRow(key, pair.value))
-        elif (value := await t._value(key)) is not None:
+        elif (value := await t.value(key)) is not None:
             rows.append(_StoredRow(key, value))
     return rows
 

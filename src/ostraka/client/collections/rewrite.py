@@ -14,7 +14,7 @@ from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.collections.steps import next_step
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.errors import Refused, TooLarge
 from ostraka.values.declarations import fields_of
 from ostraka.values.typed_json import Codec
@@ -70,7 +70,7 @@ class Rewrite(Generic[Row]):
             rows = self._step_rows
             try:
                 # Not `transactional`: the function gets no transaction, so it may write to other collections.
-                progress = await client._transact(partial(self._step, key=key))
+                progress = await transact_rows(client, partial(self._step, key=key))
             except TooLarge:
                 if rows == 1:
                     raise
@@ -81,10 +81,10 @@ class Rewrite(Generic[Row]):
             if progress.done:
                 return progress.rows
 
-    async def _step(self, t: AsyncTransaction, key: bytes) -> RewriteProgress:
+    async def _step(self, t: RowTransaction, key: bytes) -> RewriteProgress:
         # If this attempt has a conflict or is too large, the next one takes half as many rows.
         count, self._step_rows = self._step_rows, max(1, self._step_rows // 2)
-        progress = msgspec.json.decode(await t._value(key) or b"{}", type=RewriteProgress)
+        progress = msgspec.json.decode(await t.value(key) or b"{}", type=RewriteProgress)
         if progress.done:
             return progress
         indexed = (await self._indexes.schema(t)).indexed
@@ -105,7 +105,7 @@ class Rewrite(Generic[Row]):
                     raise
         after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
         progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
-        t._set(key, msgspec.json.encode(progress))
+        t.set(key, msgspec.json.encode(progress))
         return progress
 
     async def _convert(

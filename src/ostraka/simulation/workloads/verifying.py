@@ -19,8 +19,8 @@ from ostraka.api import etcd
 from ostraka.api.services import SIGNED_MEMBERS
 from ostraka.client import AsyncClient
 from ostraka.client.bft.quorum_calls import QuorumCalls
+from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.endpoints import Endpoints
-from ostraka.client.transactions import CommitSessions
 from ostraka.database import commands
 from ostraka.database.access.auth import ROOT
 from ostraka.database.access.signed_commands import CommandBatch

@@ -10,6 +10,7 @@
 - `session`       writes that are retried, and executed once; reads that show them; `given_up_writes` fences late ones;
 - `levels`        the consistency levels of reads;
 - `transactions`  interactive transactions; `savepoints` and `awaited` prevent commits of half the work;
+- `layers`        the interface of the client for collections and recipes;
 - `collections`   typed rows with indexes;
 - `watch`         events of a range;
 - `lease`         leases, their renewal, and their loss;

@@ -56,7 +56,7 @@ async def save_backup(
                 raise
             raise type(error)(f"{error}. To save a state that may lack writes, give --stale or stale=True") from None
         missing = [f"the {kind} {trailers[name]}" for name, kind in _LEFT_OUT_KINDS.items() if name in trailers]
-        if missing and not calls._keyspace:
+        if missing and not calls.keyspace:
             raise Refused(
                 f"{path} was not saved, since it would lack {' and '.join(missing)}: save everything with "
                 '`ostraka backup save`, or name one keyspace, as in `--keyspace default` or Client(keyspace="default")'

@@ -193,7 +193,7 @@ def test_a_refused_write_runs_the_class_as_often_as_in_a_transaction(run, refuse
 def test_updates_do_not_starve_a_slow_transaction_on_their_row(run):
     @run
     async def _(client, users):
-        async with AsyncClient("n1:2379", keyspace=client._calls._keyspace or "") as other:
+        async with AsyncClient("n1:2379", keyspace=client._calls.keyspace or "") as other:
             fast = users_of(other)
 
             async def update_forever():

@@ -149,7 +149,7 @@ class AsyncFollower(Generic[Row]):
         calls, at = self._client._calls, self._at
         await self._reader._indexes.schema(await self._reader.transaction())  # It refuses another key.
         header = (await calls.unary(RANGE, etcd.RangeRequest(key=self._prefix), writes=False)).header
-        database = crc32(f"{header.cluster_id} {calls._keyspace if calls.is_sharded else ''}".encode())
+        database = crc32(f"{header.cluster_id} {calls.keyspace if calls.is_sharded else ''}".encode())
         is_valid = at.database == database and 0 < at.revision <= header.revision
         if is_valid and at.newest_key:
             with suppress(Compacted):  # The watch will tell if that matters.

@@ -1,13 +1,24 @@
-"""Access to the inside of a blocking client, for Ostraka's own tools."""
+"""Access to the inside of a blocking client, for Ostraka's own tools and for recipes."""
 
 from __future__ import annotations
 
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
+from ostraka.client.asynchronous import AsyncClient
 from ostraka.client.blocking import Client
 from ostraka.client.connections.calls import Calls
-from ostraka.client.threads import Result
+from ostraka.client.threads import Result, ThreadShare
+
+
+def async_client_of(client: Client) -> AsyncClient:
+    """The client for asyncio that does the work of a blocking one."""
+    return client._wrapped
+
+
+def thread_of(client: Client) -> ThreadShare:
+    """The client's share of the background thread, for a blocking wrapper."""
+    return client._thread
 
 
 def calls_of(client: Client) -> Calls:

@@ -15,6 +15,7 @@ from typing import Final, Self
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.durations import Seconds, in_seconds
+from ostraka.client.layers import calls_of, in_background
 from ostraka.client.locks import AsyncQueuedKey, is_contender, time_limit, timeout_error, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
@@ -47,7 +48,7 @@ class AsyncBarrier:
         await self._client.txn().when(Version(self.name) == 0).then(Put(self.name)).commit()
         self.lost = AsyncLoss()
         with after_effect(f"the barrier {self.name!r} is closed"):
-            self._watching = self._client._calls.in_background(self._watch(self.lost))
+            self._watching = in_background(self._client, self._watch(self.lost))
 
     async def open(self) -> None:
         """Open the barrier: all clients pass."""
@@ -66,7 +67,7 @@ class AsyncBarrier:
         created = 0  # Another create revision shows that the barrier was open between two reads.
         while (listing := await self._client.range(self.name)).kvs and created in (0, listing.kvs[0].create_revision):
             created = listing.kvs[0].create_revision
-            await wait_for_event(self._client._calls, listing.revision, self.name)
+            await wait_for_event(calls_of(self._client), listing.revision, self.name)
 
     async def _watch(self, lost: AsyncLoss) -> None:
         """Set `lost` when the barrier is open, or if nobody can tell."""
@@ -105,7 +106,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
 
         `timeout`: maximum seconds for entering, and for leaving; None: no limit; 0: the client's timeout.
         """
-        super().__init__(async_client(client, self)._calls, name, ttl, None)
+        super().__init__(calls_of(async_client(client, self)), name, ttl, None)
         self._timeout = timeout
         self._leave_timeout: Final = time_for_requests(timeout, async_client(client, self))
         self._clients: Final = clients

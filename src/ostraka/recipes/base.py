@@ -16,6 +16,7 @@ from ostraka.client import AsyncClient, Txn, TxnResult
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.durations import Seconds, in_seconds
+from ostraka.client.layers import calls_of, is_closed
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
@@ -64,7 +65,7 @@ def seconds_until(moment: int) -> float:
 
 def time_for_requests(timeout: Seconds | None, client: AsyncClient) -> Seconds | None:
     """The time limit of a recipe's call. A timeout of 0 waits for no other program, but its requests need time."""
-    return client._calls.timeout if in_seconds(timeout) == 0 else timeout
+    return calls_of(client).timeout if in_seconds(timeout) == 0 else timeout
 
 
 def backoff(first: float, failures: int, longest: float) -> float:
@@ -174,6 +175,6 @@ async def commit(client: AsyncClient, txn: Txn, within: float = WAIT_TIMEOUT) ->
         except NotExecuted:
             if unknown is None:
                 raise
-        if loop.time() >= deadline or client._calls.endpoints.closed:
+        if loop.time() >= deadline or is_closed(client):
             raise unknown
         await clocks.sleep(RETRY_PAUSE)

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from ostraka.client import Client, blocking
+from ostraka.client.access import thread_of
 from ostraka.client.blocking import Held, QueuedKey
 from ostraka.client.connections import forks
 from ostraka.client.durations import Seconds
@@ -38,7 +39,7 @@ class Lock(blocking.Lock):
 
     def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncLock`."""
-        super().__init__(locks.AsyncLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread)
+        super().__init__(locks.AsyncLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), thread_of(client))
 
 
 class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
@@ -47,7 +48,7 @@ class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
     def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncReadWriteLock`."""
         super().__init__(
-            locks.AsyncReadWriteLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread
+            locks.AsyncReadWriteLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), thread_of(client)
         )
 
     def read(self) -> blocking.Lock:
@@ -67,7 +68,7 @@ class Semaphore(blocking.Lock):
     ) -> None:
         """See `AsyncSemaphore`."""
         self._semaphore = locks.AsyncSemaphore(inner_client(client, self), name, slots, ttl=ttl, timeout=timeout)
-        super().__init__(self._semaphore, client._thread)
+        super().__init__(self._semaphore, thread_of(client))
 
     @property
     def slot(self) -> int:
@@ -81,7 +82,7 @@ class Election(blocking.Election):
     def __init__(self, client: Client, name: Key, *, ttl: Seconds = 10, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncElection`."""
         self._election = locks.AsyncElection(inner_client(client, self), name, ttl=ttl, timeout=timeout)
-        super().__init__(self._election, client._thread)
+        super().__init__(self._election, thread_of(client))
 
     def lead(
         self,
@@ -123,7 +124,7 @@ class Barrier(Held[barriers.AsyncBarrier]):
 
     def __init__(self, client: Client, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncBarrier`."""
-        super().__init__(barriers.AsyncBarrier(inner_client(client, self), name, timeout=timeout), client._thread)
+        super().__init__(barriers.AsyncBarrier(inner_client(client, self), name, timeout=timeout), thread_of(client))
 
     close = as_blocking(barriers.AsyncBarrier.close)
     open = as_blocking(barriers.AsyncBarrier.open)
@@ -138,7 +139,7 @@ class DoubleBarrier(QueuedKey[barriers.AsyncDoubleBarrier], BlockingContext[barr
     ) -> None:
         """See `AsyncDoubleBarrier`."""
         barrier = barriers.AsyncDoubleBarrier(inner_client(client, self), name, clients, ttl=ttl, timeout=timeout)
-        super().__init__(barrier, client._thread)
+        super().__init__(barrier, thread_of(client))
 
     enter = acquiring(barriers.AsyncDoubleBarrier.enter)
     leave = releasing(barriers.AsyncDoubleBarrier.leave)
@@ -191,7 +192,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
             retry_delay=retry_delay,
             share_when_full=share_when_full,
         )
-        super().__init__(wrapped, client._thread)
+        super().__init__(wrapped, thread_of(client))
 
     def item(self, value: ValueData, *, delay: Seconds = 0.0) -> Put:
         """An operation that adds an item, for a `Txn` of your own."""
@@ -251,7 +252,7 @@ class PeriodicJob(BlockingContext[periodic.AsyncPeriodicJob]):
             attempts=attempts,
             retry_delay=retry_delay,
         )
-        super().__init__(wrapped, client._thread)
+        super().__init__(wrapped, thread_of(client))
 
     def work(self, function: Callable[[JobRun], object]) -> None:
         """Store this schedule for all programs, and call a function for each run, as `Queue.work` does."""
@@ -266,7 +267,7 @@ class Counter(Held[counter.AsyncCounter]):
 
     def __init__(self, client: Client, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncCounter`."""
-        super().__init__(counter.AsyncCounter(inner_client(client, self), name, timeout=timeout), client._thread)
+        super().__init__(counter.AsyncCounter(inner_client(client, self), name, timeout=timeout), thread_of(client))
 
     get = as_blocking(counter.AsyncCounter.get)
     add = as_blocking(counter.AsyncCounter.add)
@@ -312,7 +313,7 @@ class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str])
         """See `AsyncConfiguration`."""
         call = None if on_change is None else in_thread(on_change)
         settings = configuration.AsyncConfiguration(inner_client(client, self), prefix, call, timeout=timeout)
-        super().__init__(settings, client._thread)
+        super().__init__(settings, thread_of(client))
 
     def __getitem__(self, name: str) -> str:
         return self._filled()[name]
@@ -341,7 +342,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
         """See `AsyncRegistry`."""
         call = None if on_change is None else in_thread(on_change)
         super().__init__(
-            registry.AsyncRegistry(inner_client(client, self), service, call, timeout=timeout), client._thread
+            registry.AsyncRegistry(inner_client(client, self), service, call, timeout=timeout), thread_of(client)
         )
 
     def register(self, address: str, metadata: Any = None, *, ttl: Seconds = 10) -> Registration:

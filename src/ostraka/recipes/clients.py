@@ -7,7 +7,9 @@ from functools import wraps
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar, cast, overload
 
 from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
+from ostraka.client.access import async_client_of
 from ostraka.client.awaited import awaited_in
+from ostraka.client.layers import calls_of
 from ostraka.client.threads import BlockingWrapper, ThreadShare
 
 Arguments = ParamSpec("Arguments")
@@ -25,7 +27,7 @@ def async_client(client: AsyncClient | Client, recipe: object) -> AsyncClient:
 def own_transaction(client: AsyncClient, transaction: AsyncTransaction | Transaction) -> AsyncTransaction:
     """A transaction that a recipe of this client can join. That of another client may be in another keyspace."""
     inner = transaction._wrapped if isinstance(transaction, Transaction) else transaction
-    if not isinstance(inner, AsyncTransaction) or inner._calls.endpoints is not client._calls.endpoints:
+    if not isinstance(inner, AsyncTransaction) or inner._calls.endpoints is not calls_of(client).endpoints:
         raise ValueError("the transaction must come from transaction() or transactional of the recipe's own client")
     return inner
 
@@ -45,12 +47,12 @@ def inner_client(client: Client | AsyncClient, recipe: object) -> AsyncClient:
     if isinstance(client, AsyncClient):
         name = type(recipe).__name__
         raise TypeError(f"{name} is for threads, and needs a Client: with an AsyncClient, use Async{name}")
-    return client._wrapped
+    return async_client_of(client)
 
 
 def unwrapped(client: AsyncClient | Client) -> AsyncClient:
     """The client for asyncio behind either kind."""
-    return client._wrapped if isinstance(client, Client) else client
+    return async_client_of(client) if isinstance(client, Client) else client
 
 
 def _share_for(wrapper: BlockingWrapper[Any], kwargs: dict[str, Any]) -> ThreadShare:

@@ -28,6 +28,7 @@ from ostraka.client import (
     locks,
 )
 from ostraka.client.durations import Seconds
+from ostraka.client.layers import calls_of
 from ostraka.client.locks import is_contender, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Interrupted, NotExecuted, NotOwner
@@ -51,7 +52,7 @@ class AsyncLock(locks.AsyncLock):
 
         `timeout`: maximum seconds to wait for it; None: no limit.
         """
-        super().__init__(async_client(client, self)._calls, name, ttl, None)
+        super().__init__(calls_of(async_client(client, self)), name, ttl, None)
         self._timeout = timeout
 
 
@@ -189,7 +190,7 @@ class AsyncElection(locks.AsyncElection):
 
         `timeout`: maximum seconds for which a candidate waits; None: no limit.
         """
-        super().__init__(async_client(client, self)._calls, name, ttl, None)
+        super().__init__(calls_of(async_client(client, self)), name, ttl, None)
         self._timeout: Final = timeout
 
     def campaign(self, value: Key = b"") -> AsyncLeadership:

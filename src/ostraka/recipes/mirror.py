@@ -21,6 +21,7 @@ from ostraka.client import AsyncClient, AsyncLoss, KeyValue
 from ostraka.client.connections import forks
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.durations import Seconds
+from ostraka.client.layers import in_background, is_closed
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Compacted, EventsLost, OstrakaError, Refused
@@ -78,12 +79,12 @@ class AsyncMirror:
         snapshot = self.pairs, self.revision
         with contextlib.suppress(OstrakaError):
             snapshot = await self._read()
-        if self._is_inherited and not self._client._calls.endpoints.closed:  # Another thread may have been faster.
+        if self._is_inherited and not is_closed(self._client):  # Another thread may have been faster.
             self._is_inherited, self.lost = False, AsyncLoss()
             try:
                 self.revision = await self._replace(*snapshot)
             finally:
-                self._following = self._client._calls.in_background(self._follow())
+                self._following = in_background(self._client, self._follow())
 
     async def __aenter__(self) -> Self:
         await self._start()
@@ -100,7 +101,7 @@ class AsyncMirror:
         self._failure = None
         if self._is_inherited:
             self._is_inherited, self.lost = False, AsyncLoss()
-        self._following = self._client._calls.in_background(self._follow())
+        self._following = in_background(self._client, self._follow())
 
     def _abandon(self) -> None:
         """End the updates, from any thread."""
@@ -146,13 +147,13 @@ class AsyncMirror:
                     await self._watch()
                     return
                 except OstrakaError as error:
-                    if not is_temporary(error) or self._client._calls.endpoints.closed:
+                    if not is_temporary(error) or is_closed(self._client):
                         raise
                 await clocks.sleep(RETRY_PAUSE)
         except OstrakaError as error:
             reason = str(error)
             log.error("changes of %r are no longer followed: %s", self.prefix, error)
-            if not self._client._calls.endpoints.closed:
+            if not is_closed(self._client):
                 self._failure = error
         finally:
             self.lost.set(reason)

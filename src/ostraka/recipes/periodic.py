@@ -18,6 +18,7 @@ import msgspec
 
 from ostraka.client import AsyncClient, ModRevision, Put, Txn, tracing
 from ostraka.client.durations import Seconds, in_seconds
+from ostraka.client.layers import calls_of
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.operations import Key
 from ostraka.client.threads import ThreadShare
@@ -102,7 +103,7 @@ class AsyncPeriodicJob:
     async def _work_on(
         self, function: Callable[[Any], object], thread: ThreadShare | None, wrap: Callable[..., Any]
     ) -> None:
-        calls = self._client._calls
+        calls = calls_of(self._client)
 
         async def add_runs() -> None:
             # Only a start stores the schedule. Otherwise two versions of a program would undo each other's.
@@ -122,7 +123,7 @@ class AsyncPeriodicJob:
                 return
 
     async def _add_runs(self) -> None:
-        calls = self._client._calls
+        calls = calls_of(self._client)
         while True:
             times, unchanged, revision = await self._read()
             if not times.periods:  # Somebody has deleted the key, to begin anew.

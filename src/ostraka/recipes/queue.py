@@ -42,6 +42,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.handles import NOT_ENTERED, MustBeEntered
+from ostraka.client.layers import calls_of, in_background, work_of
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, not_entered
 from ostraka.client.locks import (
     _range,
@@ -157,7 +158,7 @@ class AsyncQueue:
         First, `work` stops, and this waits for its running functions.
         """
         if await self._work.stop_from_inside():
-            Context().run(self._client._calls.in_background, self.close())
+            Context().run(in_background, self._client, self.close())
             return
         try:
             await self._work.stop()
@@ -205,7 +206,7 @@ class AsyncQueue:
             key, ttl = self._keys.trace(item), TRACE_TTL + math.ceil(delay)
             with contextlib.suppress(OstrakaError):
                 await write_with_ttls(
-                    self._client._calls,
+                    calls_of(self._client),
                     {ttl: [self._keys.ready]},
                     lambda leases: self._client.put(key, parent, lease=leases[ttl]),
                 )
@@ -274,7 +275,7 @@ class AsyncQueue:
         client, own_work = self._client, self._work
 
         async def serve(call: UserCall) -> None:
-            while not (is_stopping() or own_work.is_stopped or client._work.is_stopped):
+            while not (is_stopping() or own_work.is_stopped or work_of(client).is_stopped):
                 item = self.take()
                 await item.wait(math.inf)
                 await item._process(partial(call.result, function, (wrap(item),)))
@@ -282,19 +283,19 @@ class AsyncQueue:
         async def serve_until_closed() -> None:
             """Run a worker until its queue or client closes. Both must wait for the function before they close."""
             loops = None if thread is None else thread.thread
-            call = UserCall(client._calls, loops, f"an item of {self.name!r}", Cancellation())
+            call = UserCall(calls_of(client), loops, f"an item of {self.name!r}", Cancellation())
 
             async def serve_queue() -> None:
                 await own_work.run(serve(call))
 
-            await client._work.run(serve_queue(), lambda: call.is_in_thread)
+            await work_of(client).run(serve_queue(), lambda: call.is_in_thread)
 
-        with ended_by_close(client._calls):
+        with ended_by_close(calls_of(client)):
             await wait_for_any(*(serve_until_closed() for _ in range(concurrency)))
 
     async def _take(self, may_wait: bool) -> TakenItem:
         """Take an item, also through outages. Raises TimeoutError if none is ready, unless it `may_wait`."""
-        closings, reported, calls = self._closings, None, self._client._calls
+        closings, reported, calls = self._closings, None, calls_of(self._client)
         _ = calls.loop  # Raises NotExecuted in another event loop, which is no outage.
         async with self._taking if may_wait else contextlib.nullcontext():
             while closings == self._closings:
@@ -343,12 +344,12 @@ class AsyncQueue:
 
     async def _take_unclaimed(self, worker: QueueWorker | None) -> TakenItem | None:
         """Take the first item without a write. None: there is none."""
-        search = ItemSearch(self._client._calls, self._keys, self._unclaimed)
+        search = ItemSearch(calls_of(self._client), self._keys, self._unclaimed)
         while (pair := await search.next()) is not None:
             if await self._client.get(self._keys.claim(pair.key)) is None and pair.key not in self._unclaimed:
                 log.warning("the database is full, so an item of %r is taken without a reservation", self.name)
                 self._unclaimed[pair.key] = taken = TakenItem(worker, pair, b"", search.revision)
-                self._client._calls.in_background(self._watch_unclaimed(taken))
+                in_background(self._client, self._watch_unclaimed(taken))
                 return taken
         return None
 
@@ -364,7 +365,7 @@ class AsyncQueue:
         client, pair, revision = self._client, taken.pair, taken.token
         while not taken.lost.is_set():
             try:
-                await wait_for_any(wait_for_event(client._calls, revision, pair.key), taken.lost.wait())
+                await wait_for_any(wait_for_event(calls_of(client), revision, pair.key), taken.lost.wait())
                 if taken.lost.is_set():
                     return
                 listing = await client.range(pair.key, keys_only=True)
@@ -546,12 +547,13 @@ class AsyncItem(MustBeEntered):
         self._trace = b""  # The next attempt needs it.
         failures = failures_of(taken.pair.key) + bool(error)
         delay = backoff(queue._retry_delay, failures, MAX_RETRY_DELAY) if error else 0.0
-        new_key, in_background = queue._keys.new(delay, failures, taken.pair.key), queue._client._calls.in_background
+        new_key = queue._keys.new(delay, failures, taken.pair.key)
         if delay and not taken.is_moved:
             queue._unclaimed[taken.pair.key] = taken
-            in_background(queue._return_later(taken, delay))
+            in_background(queue._client, queue._return_later(taken, delay))
         elif taken.worker is not None:
-            await asyncio.wait([in_background(taken.worker.return_item(taken, new_key, error))], timeout=REVOKE_TIMEOUT)
+            returning = in_background(queue._client, taken.worker.return_item(taken, new_key, error))
+            await asyncio.wait([returning], timeout=REVOKE_TIMEOUT)
 
     def _is_held(self) -> bool:
         if self._transaction is not None and self._transaction.revision and not self._is_rolled_back:

@@ -15,6 +15,7 @@ from typing import Final
 from ostraka.client import AsyncClient, Get, KeyValue
 from ostraka.client.connections.calls import UNCOUNTED, Calls
 from ostraka.client.kv import RANGE
+from ostraka.client.layers import calls_of
 from ostraka.client.locks import (
     LEASE_ID,
     is_key_of,
@@ -105,7 +106,7 @@ async def count_items(client: AsyncClient, prefix: bytes, revision: int) -> int:
     """The number of items with this prefix. For etcd, it reads all their keys."""
     start, end = prefix + b"0", prefix + b":"  # ":" follows the digits.
     query = Get(start, end, revision=revision, count_only=True).message()
-    response = await client._calls.unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))
+    response = await calls_of(client).unary(RANGE, query, writes=False, metadata=((COUNT_ITEMS, "1"),))
     if response.more or not response.count:
         return int(response.count)
     return sum([is_item(prefix, pair.key) async for pair in client.scan(start, end, revision=revision, keys_only=True)])

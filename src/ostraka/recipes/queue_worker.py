@@ -25,6 +25,7 @@ from ostraka.client import (
 )
 from ostraka.client.durations import Seconds
 from ostraka.client.handles import to_the_end
+from ostraka.client.layers import calls_of
 from ostraka.client.lease import AsyncLease
 from ostraka.client.locks import (
     RETRY_PAUSE,
@@ -103,7 +104,7 @@ class QueueWorker(AsyncQueuedKey):
         self, client: AsyncClient, keys: QueueKeys, ttl: Seconds, attempts: int | None, skipped: Container[bytes]
     ) -> None:
         """`skipped`: the keys of items that it must not take."""
-        super().__init__(client._calls, keys.workers, ttl, None)
+        super().__init__(calls_of(client), keys.workers, ttl, None)
         self._keys: Final = keys
         self._max_attempts: Final = attempts
         self._skipped: Final = skipped

@@ -16,6 +16,7 @@ import msgspec
 from ostraka.client import AsyncClient, KeyValue
 from ostraka.client.durations import Seconds
 from ostraka.client.handles import MustBeEntered
+from ostraka.client.layers import calls_of
 from ostraka.client.locks import AsyncQueuedKey
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import OstrakaError
@@ -116,7 +117,7 @@ class AsyncRegistry(AsyncMirror):
         `metadata`: data that JSON can represent. `ttl`: seconds after the death of the instance until it disappears.
         """
         value = msgspec.json.encode(_Update(address, metadata))
-        registration = AsyncRegistration(self._client._calls, self.service, ttl, None, value)
+        registration = AsyncRegistration(calls_of(self._client), self.service, ttl, None, value)
         registration._timeout = self._timeout
         registration._warn_unless_entered(f"nothing was registered at {self.service!r}", "register(...)")
         return registration

@@ -15,6 +15,7 @@ from ostraka.client import AsyncTransaction, Put, Transaction, tracing
 from ostraka.client.awaited import as_coroutine_function
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.layers import calls_of, work_of
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped, is_stopping
 from ostraka.client.threads import ThreadShare
@@ -126,11 +127,11 @@ class Run:
             try:
                 await work()
             finally:
-                if (calls := self.stored.client._calls).open:  # Otherwise the lock expires.
+                if (calls := calls_of(self.stored.client)).open:  # Otherwise the lock expires.
                     await once_more_if_cancelled(partial(asyncio.wait, [calls.in_background(self._release())]))
 
         try:
-            await self.stored.client._work.run(hold(), lambda: self._call is not None and self._call.is_in_thread)
+            await work_of(self.stored.client).run(hold(), lambda: self._call is not None and self._call.is_in_thread)
         except Stopped:
             if not has_lock:
                 raise NotExecuted("this client is closed") from None
@@ -371,7 +372,7 @@ class Run:
 
     async def _call_function(self, name: str, act: Callable[..., Any], step: Step, *more: object) -> Any:
         thread = None if self._thread is None else self._thread.thread
-        self._call = UserCall(self.stored.client._calls, thread, step.id, step.cancelled)
+        self._call = UserCall(calls_of(self.stored.client), thread, step.id, step.cancelled)
         return await self._call.result(act, (step, *more), self.stored.lock._lease, self._steps[name].limits.timeout)
 
     def _new_step(self, name: str) -> Step:

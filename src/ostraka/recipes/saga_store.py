@@ -33,6 +33,7 @@ from ostraka.client import (
 )
 from ostraka.client.connections.outcomes import after_effect, is_temporary
 from ostraka.client.durations import Seconds
+from ostraka.client.layers import calls_of, is_closed
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
@@ -134,12 +135,12 @@ class StoredRun:
             await wait_for_any(clocks.sleep(seconds), self._await_change())
 
     async def _await_change(self) -> None:
-        while not self.client._calls.endpoints.closed:
+        while not is_closed(self.client):
             try:
                 listing = await self.client.range(self.key, keys_only=True)
                 if [pair.mod_revision for pair in listing.kvs] != [self.revision]:
                     return
-                await wait_for_event(self.client._calls, listing.revision, self.key, puts=True)
+                await wait_for_event(calls_of(self.client), listing.revision, self.key, puts=True)
             except OstrakaError:  # The outage may end before the sleep does.
                 await clocks.sleep(RESTART_PAUSE)
 
@@ -193,11 +194,11 @@ class StoredRun:
             try:
                 # Runs that end at about the same time share a lease, since each lease needs the servers' memory.
                 shared = {ttl: [RECORDS.encode()]} if ttl else {}
-                done = await (write_with_ttls(self.client._calls, shared, commit_with) if ttl else commit_with({}))
+                done = await (write_with_ttls(calls_of(self.client), shared, commit_with) if ttl else commit_with({}))
                 pair = None if done.succeeded else await self.client.get(self.key)
                 break
             except OstrakaError as error:
-                if not is_temporary(error) or self.client._calls.endpoints.closed:
+                if not is_temporary(error) or is_closed(self.client):
                     raise error if unknown is None or isinstance(error, NoSpace) else unknown from None
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
             self.require_lock()

@@ -167,7 +167,7 @@ def continues_with_a_damaged_log(patch: Patch) -> None:
 
 
 def accepts_every_peer(patch: Patch) -> None:
-    patch.setattr("ostraka.server.assembly.node.disk_conflict", lambda host, group, node, disk: "")
+    patch.setattr("ostraka.server.assembly.handshakes.disk_conflict", lambda host, group, node, disk: "")
 
 
 DISORDER = (Losses, Duplicates, Delays)

@@ -29,7 +29,7 @@ from ostraka.embed.options import converted
 from ostraka.embed.workers import LOCK_INTERVAL
 from ostraka.errors import ConfigurationError, OstrakaError, Unavailable
 from ostraka.model.requests import Request
-from ostraka.server.assembly.node import ENDS_EXPIRED_LEASES
+from ostraka.server.assembly.startup import ENDS_EXPIRED_LEASES
 from ostraka.server.basics.config import DAY, Retention, ServerConfig, check
 from ostraka.server.joining.adoption import has_etcd_data
 from ostraka.server.joining.bootstrap import is_new

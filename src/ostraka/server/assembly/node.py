@@ -1,4 +1,4 @@
-"""The assembly of a node: its groups, services and tasks, and the decisions at its start.
+"""The assembly of a node: its groups, services and tasks.
 
 The server, the embedded node, the simulator and the tests all construct this class, and add only I/O. A service or task
 that is built anywhere else never meets the simulator's faults. See docs/decisions/0046.
@@ -10,14 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from ostraka.database.cluster.bootstrap import bootstrap_if_empty
-from ostraka.database.commands import Failure, MemberInfo, encode
+from ostraka.database.commands import Failure, MemberInfo
 from ostraka.errors import (
     Corruption,
     NewerFormat,
-    OstrakaError,
     Removed,
     StorageError,
     WrongIdentity,
@@ -33,15 +30,14 @@ from ostraka.node.catalog.registration import NodeRegistration, publish_keyspace
 from ostraka.node.directory import CatalogDirectory, Directory
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
-from ostraka.node.handshake.gate import PeerGate
 from ostraka.node.host import Host
-from ostraka.node.peer_keys import MemberKeys
-from ostraka.node.refusals import SignedRefusals
 from ostraka.node.sharding.keyspaces import Keyspaces
 from ostraka.node.tasks.runner import spawn
-from ostraka.node.tasks.steps import Pause, Waits
+from ostraka.node.tasks.steps import Waits
+from ostraka.server.assembly.handshakes import initial_keys, prepare_handshakes, tell_roster
+from ostraka.server.assembly.logins import configure_logins
 from ostraka.server.assembly.platform import Platform
-from ostraka.server.auth.simple_tokens import SimpleTokens
+from ostraka.server.assembly.startup import Startup
 from ostraka.server.backup.auto_restore import AutoRestore
 from ostraka.server.backup.pruning import BackupPruning
 from ostraka.server.backup.schedule import BackupSchedule
@@ -54,23 +50,17 @@ from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.space import Space
-from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.objects import Objects
 from ostraka.server.services.router import router_of
 from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
-from ostraka.server.tasks.downtime import count_downtime, is_alone, record_clocks
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.faulty_members import report_faulty_members, stored_culprits
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
-    disk_conflict,
-    has_registered_disk,
-    membership_view,
-    was_removed,
 )
 from ostraka.server.tasks.required_users import keep_users_enabled
 from ostraka.server.tasks.sweeper import start_sweeper
@@ -80,16 +70,13 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.table import Store
 from ostraka.transport.http2.server import Router
-from ostraka.transport.peers import wire
 from ostraka.transport.peers.peer_network import PeerNetwork
 
 if TYPE_CHECKING:
     from ostraka.server.audit.log import AuditLog
 
 TICK_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the health and the calls' deadlines.
-VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 HANDOVER_TIMEOUTS: Final = 2  # Maximum time for the leadership transfers before a stop, in election timeouts.
-ENDS_EXPIRED_LEASES: Final = "this member starts, and deletes the keys that have expired since its last run"
 
 
 class ServerNode:
@@ -118,8 +105,6 @@ class ServerNode:
         self._description: Final = describe(config, identity.member, identity.disk, birth.machine, platform.version)
         self._directory: Directory
         self._backups: BackupSchedule | None = None
-        self._counts_downtime = False  # True from a program's start until the end of `count_downtime`.
-        self._awaits_version = False  # True during `MemberLifecycle.await_version`.
         self._culprits: Final = stored_culprits(disk, platform.say) if config.engine.signs else []
         self.host: Final = Host(
             identity=identity,
@@ -142,7 +127,7 @@ class ServerNode:
         self._closers: Final[list[Callable[[], None]]] = [self.host.stop]
         try:
             self._open_groups(birth)
-            self._prepare_handshakes()
+            self._prepare_handshakes(birth)
             self._make_services()
         except BaseException:
             self.close()
@@ -157,8 +142,6 @@ class ServerNode:
     def _open_groups(self, birth: Birth) -> None:
         config, host, platform = self.config, self.host, self._platform
         consensus, settings = config.engine, config.engine_settings(platform.scale, platform.log_scale)
-        self._initial_keys = tuple([(node, birth.keys[node]) for node in birth.voters if consensus.signs])
-        self._has_bootstrap_file = birth.administrators is not None
 
         def machine(table: Table) -> Machine:
             bootstrap_if_empty(table, birth.administrators)
@@ -167,7 +150,7 @@ class ServerNode:
         if config.is_data_node:
             group = CatalogFollower(host, machine, settings).group
         else:
-            initial_members = Configuration(birth.voters, keys=self._initial_keys)
+            initial_members = Configuration(birth.voters, keys=initial_keys(config, birth))
             group = host.open_group(DEFAULT_GROUP, consensus, machine, initial_members, settings)
         self.group: Group = group
         self.keyspaces = Keyspaces(host, group, consensus, settings, config.request_timeout())
@@ -188,52 +171,20 @@ class ServerNode:
             self._directory = self.lifecycle.directory
         self._registration = NodeRegistration(host, group, self._description)
 
-    def _prepare_handshakes(self) -> None:
-        """Let the network ask the default group's state whom it admits. Raises Removed."""
-        host, group, network = self.host, self.group, self._network
-        network.gate = PeerGate(host, group, self.config.name, self._platform.secrets.getrandbits(63))
-        network.data_node_url, network.tell_roster = self._data_node_url, self._tell_roster
-        network.disk_conflict = partial(disk_conflict, host, group)
-        network.has_data = lambda: self._directory.probation is None
-        network.has_registered_disk = partial(has_registered_disk, host, group)
-        network.was_removed = partial(was_removed, host, group)
-        if group.byzantine:
-            network.refusals, network.keys = SignedRefusals(group), MemberKeys(group)
-        if self.config.peer_tls_upgrade and self.lifecycle is not None:
+    def _prepare_handshakes(self, birth: Birth) -> None:
+        """Raises Removed."""
+        config, network = self.config, self._network
+        incarnation = self._platform.secrets.getrandbits(63)
+        prepare_handshakes(network, config, self.host, self.group, self._directory, incarnation)
+        network.tell_roster = lambda tell: tell_roster(self.member, config, birth, tell)
+        if config.peer_tls_upgrade and self.lifecycle is not None:
             self.lifecycle.has_only_tls = network.has_only_tls
-        if network.was_removed(host.identity.member):
+        if network.was_removed(self.host.identity.member):
             raise self._removed()
-
-    def _data_node_url(self, node: NodeId) -> str:
-        is_known = node in self._directory.data_nodes or (node == self.member.id and self.config.is_data_node)
-        return (is_known and self._directory.address_of(node)) or ""
-
-    def _tell_roster(self, tell: Callable[[wire.Roster | None], None]) -> None:
-        """Send the current list of members to a new member, after a read index."""
-
-        def ready(error: OstrakaError | None) -> None:
-            infos = known_members(self.member) if error is None else None
-            listed = infos and tuple(wire.RosterMember(info.id, info.name, info.peer_urls) for info in infos)
-            if not listed:
-                tell(None)
-                return
-            roster = wire.Roster(listed, self._initial_keys)
-            if self._has_bootstrap_file:
-                roster = wire.CertifiedRoster(
-                    listed, roster.first, changes=encode(self.group.certificates.first_states()[1:])
-                )
-            tell(msgspec.structs.replace(roster, signature=self.group.signer.sign(wire.roster_statement(roster))))
-
-        if self.group.byzantine and not self.group.leader and self.group.status().configured:
-            ready(None)  # The quorum may need the very member that asks, if that has replaced a voter.
-        elif not self.group.leader and not self.group.byzantine:
-            tell(None)  # Silence would hide from an empty member that this one has data.
-        else:
-            self.group.read_index(ready)
 
     def _make_services(self) -> None:
         config, platform, checks = self.config, self._platform, self.config.corruption_checks
-        self._counts_downtime = platform.is_program and not self.group.byzantine and is_alone(self.group)
+        self._startup = Startup(config, platform, self.host, self.group, self.lifecycle)
         self.member: Member = Member(
             self.host,
             self.group,
@@ -243,14 +194,14 @@ class ServerNode:
             keyspaces=self.keyspaces,
             buckets=self.buckets,
             start_backup=platform.start_backup,
-            ready=self._has_state() and not checks.at_start and not self._counts_downtime,
-            why_unready=self._why_unready,
+            ready=self._startup.is_ready_at_once(),
+            why_unready=lambda: self._startup.why_unready(self.member),
             is_bootstrapping=platform.lost_backup is not None,
             open_audit_log=self._open_audit_log,
             call_last=platform.call_last,
         )
         self.member.gates.large_requests.scale = platform.scale
-        self._configure_logins()
+        configure_logins(self.member, config, platform)
         self._restore = None if platform.lost_backup is None else AutoRestore(self.member, platform.lost_backup)
         self.monitor = Monitor(
             self.member,
@@ -296,34 +247,6 @@ class ServerNode:
         forwarder = Forwarder(self.member, self._network, target)
         self._closers.append(forwarder.close)
         return forwarder.router(router, has_own_port=bool(self.config.join))
-
-    def _configure_logins(self) -> None:
-        """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
-        config, access = self.config, self.member.access
-        access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
-        access.is_required = config.requires_users
-        access.revoked, access.save_revoked = self._platform.revoked_keys, self._platform.save_revoked_keys
-        access.merge_revocations()
-        if self.group.byzantine:
-            from ostraka.server.auth.signed_calls import SignedCalls  # It loads the library for signatures.
-
-            access.signed = SignedCalls(self.group, self._platform.wall_clock)
-        elif config.jwt is None:
-            access.tokens = SimpleTokens(self.host, self.group, config.token_ttl, self._platform.secrets)
-            access.tokens.memory = self._platform.memory
-        else:
-            from ostraka.server.auth.jwt_tokens import JwtTokens  # Its libraries are loaded only if they are needed.
-
-            access.tokens = JwtTokens(config.jwt)
-
-    def _has_state(self) -> bool:
-        """True if the state contains this member. Then it may be old, as for serializable reads, but is not empty.
-
-        During log recovery the member refuses calls anyway, until it has all decided entries.
-        """
-        view = membership_view(self.host, self.group)
-        own = self.host.identity.member
-        return self.group.log_damage != "" or (view is not None and own in view.started and not view.awaits_vote(own))
 
     # The start.
 
@@ -391,24 +314,9 @@ class ServerNode:
         spawn(self.host, self._serve_clients())
 
     def _serve_clients(self) -> Waits[None]:
-        """Serve clients once this member votes, unless it is to stay a learner. Until then, it would refuse calls."""
-        while (view := membership_view(self.host, self.group)) is not None and view.awaits_vote(self.member.id):
-            yield Pause(VOTE_CHECK_INTERVAL)
-        if view is None:
+        """Serve clients after the steps of `Startup`."""
+        if not (yield from self._startup.run(self.member, self.corruption_check, self._restore)):
             return
-        if self.lifecycle is not None:
-            self._awaits_version = True
-            yield from self.lifecycle.await_version(self.member.request_timeout)
-            self._awaits_version = False
-        if self.config.corruption_checks.at_start:
-            yield from self.corruption_check.check_first()
-        if self._restore is not None:
-            yield from self._restore.hear_initial_members()
-        wall_clock, boot = self._platform.wall_clock, self._platform.boot
-        if self._counts_downtime:
-            yield from count_downtime(self.member, wall_clock, boot)
-            self._counts_downtime = False
-        record_clocks(self.member, wall_clock, boot)  # Not earlier: it replaces the last run's reading.
         self.member.begin_serving()
         if self._restore is not None and self._platform.restorer is not None:
             for admit in self.on_first_calls:
@@ -420,22 +328,6 @@ class ServerNode:
             self._backups.start()
         for ready in self.on_ready:
             ready()
-
-    def _why_unready(self) -> str:
-        """The step of the start for which clients wait."""
-        if self._counts_downtime:
-            return ENDS_EXPIRED_LEASES
-        if self.host.links.is_passive:
-            return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
-        if not self.group.leader:
-            return "this member has no state yet, and waits until it knows a leader"
-        if self._awaits_version:
-            return "this member waits a few seconds for all others to start, and to agree on a command version"
-        if self.member.is_bootstrapping:
-            return "this member waits until all others have started, and have looked for backups"
-        if self.member.is_learner:
-            return "this member catches up with the others, and waits until the leader lets it vote"
-        return "this member gets its state from the others, or compares it with theirs"
 
     # The end.
 

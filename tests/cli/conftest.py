@@ -9,6 +9,7 @@ import pytest
 
 from ostraka.cli import request
 from ostraka.cli.__main__ import main
+from ostraka.cli.options import DEFAULT_TIMEOUT
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.virtual_by_default import is_real
 
@@ -56,5 +57,5 @@ def run(node: str, capsys: pytest.CaptureFixture[str]) -> Run:
 @pytest.fixture
 def unreachable(closed_endpoints: list[str], monkeypatch: pytest.MonkeyPatch) -> str:
     """An endpoint without a server. Commands try only once to connect."""
-    monkeypatch.setattr(request, "RECONNECT_PAUSE", 2 * request.DEFAULT_TIMEOUT)
+    monkeypatch.setattr(request, "RECONNECT_PAUSE", 2 * DEFAULT_TIMEOUT)
     return closed_endpoints[0]

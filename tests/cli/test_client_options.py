@@ -6,7 +6,6 @@ import json
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli import request
 from ostraka.cli.__main__ import main
 from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.client import Client
@@ -45,7 +44,7 @@ def test_each_command_reads_the_file_of_a_client(command, tmp_path, monkeypatch,
             each.required = False
         return parse(parser, *arguments, **named)
 
-    monkeypatch.setattr(request, "complete_tls", stop)
+    monkeypatch.setattr("ostraka.cli.options.complete_tls", stop)
     monkeypatch.setattr("ostraka.cli.commands.admin.gateway.complete_tls", stop)
     parse = argparse.ArgumentParser._parse_known_args
     monkeypatch.setattr(argparse.ArgumentParser, "_parse_known_args", require_nothing)

@@ -11,7 +11,7 @@ from ostraka.cli.init import kubernetes
 from ostraka.cli.init.certificates import Authority, generation_of, read_certificate
 from ostraka.cli.init.folders import Address, Issuer, write_folder
 from ostraka.cli.init.settings_file import SettingsFile
-from ostraka.cli.request import command_parser
+from ostraka.cli.options import command_parser
 from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
 from ostraka.client.environment import defaults

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from ostraka import errors
-from ostraka.cli import request
 from ostraka.cli.__main__ import INTERRUPTED, USAGE, main
 from ostraka.cli.command_table import TOP_LEVEL, Group
+from ostraka.cli.exit_codes import DONE, NOT_DONE, OUTCOME_UNKNOWN, WRONG_USAGE
 from ostraka.client.operations import prefix_end
 from ostraka.transport.http2 import frames
 
@@ -46,7 +46,7 @@ def test_each_command_has_a_help_text_with_its_name(capsys):
 
 def test_the_documentation_lists_all_exit_codes():
     codes = {int(code) for code in re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE)}
-    assert codes == {request.DONE, request.NOT_DONE, request.WRONG_USAGE, request.OUTCOME_UNKNOWN, INTERRUPTED}
+    assert codes == {DONE, NOT_DONE, WRONG_USAGE, OUTCOME_UNKNOWN, INTERRUPTED}
     assert {int(code) for code in re.findall(r"(\d+) [a-z]", USAGE.split("Exit codes:")[1])} == codes
 
 

@@ -15,7 +15,7 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.cli.command_table import TOP_LEVEL
 from ostraka.cli.commands.data.kv import delete, get, put
-from ostraka.cli.request import command_parser
+from ostraka.cli.options import command_parser
 from ostraka.cli.serve.command import configure
 from ostraka.cli.symbols import spell_missing_symbols
 from ostraka.client import Client

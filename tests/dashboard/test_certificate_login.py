@@ -10,7 +10,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from ostraka.cli.connection import open_client
-from ostraka.cli.request import command_parser
+from ostraka.cli.options import command_parser
 from ostraka.harness.cluster import SERVE
 from ostraka.recipes import Registry
 from tests.process.security.secured import ADMIN, Nodes, address, init, run

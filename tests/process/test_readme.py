@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.cli.request import DEFAULT_TIMEOUT
+from ostraka.cli.options import DEFAULT_TIMEOUT
 from ostraka.harness.cluster import free_ports
 from tests.conftest import CONSENSUS
 from tests.embed.readme_service import GROWTH, README, ROOT, SERVICE

@@ -9,8 +9,9 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import open_client
-from ostraka.cli.request import call_when_ready, integer
+from ostraka.cli.request import call_when_ready
 from ostraka.client.history import revision_at, shown
 from ostraka.errors import Compacted, Refused
 from ostraka.model.durations import parse_duration

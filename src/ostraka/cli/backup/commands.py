@@ -19,8 +19,9 @@ from ostraka.backup.complete.locations import Archived
 from ostraka.cli.backup import empty_cluster, progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, Subcommand, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import FORMATS, print_as
-from ostraka.cli.request import DONE, NOT_DONE, Subcommand, command_parser, print_error
 from ostraka.cli.times import past_time
 from ostraka.database.mirror.steps import NOT_NEW
 from ostraka.errors import NotExecuted, OstrakaError, Refused

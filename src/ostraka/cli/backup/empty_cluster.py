@@ -10,8 +10,10 @@ from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import NEWER_INCOMPLETE, Consent
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, command_parser, confirm
+from ostraka.cli.request import confirm
 from ostraka.client import Client
 from ostraka.client.access import another_client
 from ostraka.database.mirror.actions import Choice

@@ -8,7 +8,8 @@ from typing import Any
 
 from ostraka.api import etcd
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE
-from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
+from ostraka.cli.options import DEFAULT_TIMEOUT
+from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
 
 

@@ -13,6 +13,8 @@ from pathlib import Path, PureWindowsPath
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
 from ostraka.cli.init import kubernetes, moving, node_keys, users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS, hosts_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
@@ -30,14 +32,8 @@ from ostraka.cli.init.folders import (
     write_folder,
 )
 from ostraka.cli.init.settings_file import SettingsFile
+from ostraka.cli.options import add_keyspace_option
 from ostraka.cli.paths import path_argument
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    add_keyspace_option,
-    integer,
-    print_error,
-)
 from ostraka.cli.serve.command import configure
 from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client

@@ -14,7 +14,8 @@ from ostraka.api.services import KEYSPACE
 from ostraka.cli.init.certificates import generation_of, name_of, read_certificate, read_pair
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, write_file, write_folder
-from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
+from ostraka.cli.options import DEFAULT_TIMEOUT
+from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.diagnosis import list_nodes

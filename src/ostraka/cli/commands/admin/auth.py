@@ -18,17 +18,10 @@ from typing import Any, Final, cast
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
 from ostraka.cli.connection import ask_password, open_client, public_key
+from ostraka.cli.exit_codes import DONE, Subcommand, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import INDENT, Cell, as_dict, print_as
-from ostraka.cli.request import (
-    DONE,
-    Subcommand,
-    Table,
-    add_keyspace_option,
-    call_when_ready,
-    command_parser,
-    print_error,
-    send_request,
-)
+from ostraka.cli.request import Table, call_when_ready, send_request
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.database.access.users import stored_key

@@ -20,10 +20,12 @@ from ostraka.admin.backup.buckets import (
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.scratch import scratch_directory
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
 from ostraka.client import Client
 from ostraka.client.bucket_creation import LIST
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused

@@ -13,8 +13,9 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.monitoring import CALLERS, CAP, Callers, Cap, Denial, SlowCall, Usage
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as, print_table
-from ostraka.cli.request import DONE, command_parser, print_error
 from ostraka.errors import OstrakaError
 
 COLUMNS: Final = (

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from msgspec.structs import asdict
 
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as, print_result
-from ostraka.cli.request import DONE, command_parser, print_error
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database.access.signed_commands import ListConsents, WithdrawConsent

@@ -32,9 +32,12 @@ from cryptography.x509.oid import NameOID
 from ostraka.api import etcd
 from ostraka.api.findings import find
 from ostraka.api.monitoring import CALLERS, EVENTS, LOADS, SAMPLES
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import http_context, open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, NOT_DONE, call_when_ready, command_parser, integer, print_error
+from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
 from ostraka.client.access import arguments_of
 from ostraka.client.diagnosis import Access, ask_nodes

@@ -8,8 +8,9 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.cli.connection import http_context, open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client import Client
 from ostraka.client.diagnosis import Access, diagnose, fallback_store
 from ostraka.text import printable

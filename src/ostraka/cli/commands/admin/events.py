@@ -11,8 +11,9 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.monitoring import EVENTS, ClusterEvent
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, NOT_DONE, command_parser, print_error
 from ostraka.client.diagnosis import list_nodes
 from ostraka.errors import OstrakaError
 from ostraka.text import printable

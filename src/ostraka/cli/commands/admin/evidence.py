@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from ostraka.cli.exit_codes import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.cli.paths import path_argument
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.pbft.certificates import Equivocation, accusation
 from ostraka.errors import StorageError
 from ostraka.model.signing import domain

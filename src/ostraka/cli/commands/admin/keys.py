@@ -7,8 +7,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from ostraka.cli.exit_codes import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.cli.paths import path_argument
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
 from ostraka.model.faults import faulty
 from ostraka.system.users import make_private_directory

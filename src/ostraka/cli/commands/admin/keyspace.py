@@ -12,22 +12,15 @@ from typing import Any
 from ostraka import admin
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.cli.argument_types import integer
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, WRONG_USAGE, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    WRONG_USAGE,
-    Goal,
-    Table,
-    command_parser,
-    integer,
-    print_error,
-    send_request,
-)
+from ostraka.cli.request import Goal, Table, send_request
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.database.cluster.names import is_valid_name

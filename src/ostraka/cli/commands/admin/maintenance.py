@@ -8,17 +8,10 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import DEFAULT_TIMEOUT, command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import (
-    DEFAULT_TIMEOUT,
-    DONE,
-    Table,
-    call_when_ready,
-    command_parser,
-    print_error,
-    print_reply,
-    send_request,
-)
+from ostraka.cli.request import Table, call_when_ready, print_reply, send_request
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.errors import OstrakaError
 

@@ -10,16 +10,9 @@ from urllib.parse import quote
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client, public_key
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    Table,
-    call_when_ready,
-    command_parser,
-    print_error,
-    print_reply,
-    send_request,
-)
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import command_parser
+from ostraka.cli.request import Table, call_when_ready, print_reply, send_request
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls

@@ -18,19 +18,12 @@ from functools import partial
 from typing import Any, Final
 
 from ostraka.backup.restoring.revisions import next_revision
+from ostraka.cli.argument_types import endpoint_list, keyspace_name, positive_seconds
 from ostraka.cli.connection import complete_login, complete_tls, tls_of
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    add_keyspace_option,
-    command_parser,
-    endpoint_list,
-    keyspace_name,
-    positive_seconds,
-    print_error,
-)
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login

@@ -11,7 +11,9 @@ from rich.filesize import decimal
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
-from ostraka.cli.request import DONE, Table, call_when_ready, command_parser, print_error, print_reply
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import command_parser
+from ostraka.cli.request import Table, call_when_ready, print_reply
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import printable, shell_word

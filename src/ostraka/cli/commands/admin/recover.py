@@ -21,9 +21,10 @@ from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
 from ostraka.backup.restoring.new_directory import ROOT_PASSWORD_FILE
 from ostraka.backup.saving.export import backup
+from ostraka.cli.argument_types import integer
 from ostraka.cli.commands.admin.snapshot import BOOLEANS, new_revision
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
 from ostraka.cli.paths import path_argument
-from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
 from ostraka.database.commands import Keyspace, NodeState

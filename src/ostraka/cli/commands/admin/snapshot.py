@@ -13,19 +13,13 @@ from ostraka.admin.reporter import receiving
 from ostraka.backup.etcd_file.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.restoring.etcd_directory import require_whole_database
 from ostraka.backup.restoring.revisions import first_bump
+from ostraka.cli.argument_types import integer
 from ostraka.cli.backup.progress import TERMINAL, Progress, clear
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, Subcommand, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    Subcommand,
-    add_keyspace_option,
-    command_parser,
-    integer,
-    print_error,
-)
 from ostraka.cli.serve.command import configure
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.backup import save_backup

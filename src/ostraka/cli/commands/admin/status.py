@@ -14,8 +14,9 @@ from rich.filesize import decimal
 from ostraka.api import etcd
 from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, VERSION
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import as_dict, print_as
-from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.waiting import persistent_wait
 from ostraka.errors import OstrakaError, Unavailable

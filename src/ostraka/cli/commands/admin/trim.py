@@ -16,9 +16,11 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.cli.commands.admin.node import POLL_INTERVAL, remove_data_node, wait_until_drained
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
 from ostraka.cli.init.cluster import members_of
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, call_when_ready, command_parser, print_error
+from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, Refused
 from ostraka.transport.urls import endpoint

@@ -12,9 +12,9 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.buckets.records import BUCKET_RECORDS
+from ostraka.cli.exit_codes import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import readable
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import decode_command
 from ostraka.database.execution.signed import commands_in, decode_signed

@@ -10,9 +10,11 @@ from typing import Any, Final
 
 from ostraka.admin.backup.buckets import find_bucket
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, Subcommand, print_error
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import Cell, Exact, key_cell, print_as
-from ostraka.cli.request import DONE, Subcommand, command_parser, integer, print_error
 from ostraka.client.blocking_buckets import Bucket, Flag, Register, Set
 from ostraka.client.buckets import Plain
 from ostraka.errors import OstrakaError, Refused

@@ -21,9 +21,10 @@ from ostraka.admin.undo.writing import write_plan
 from ostraka.api import etcd
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import client_arguments, open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_result
-from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused

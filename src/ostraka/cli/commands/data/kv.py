@@ -10,25 +10,18 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer, lease_id
 from ostraka.cli.connection import open_client
-from ostraka.cli.printing import Cell, Exact
-from ostraka.cli.request import (
-    DONE,
-    Table,
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import (
     add_consistency_options,
     add_keyspace_option,
     add_range_arguments,
-    call_when_ready,
     command_parser,
-    confirm,
-    integer,
-    key_value_lines,
-    lease_id,
-    print_error,
-    print_reply,
     selected_range,
-    send_request,
 )
+from ostraka.cli.printing import Cell, Exact
+from ostraka.cli.request import Table, call_when_ready, confirm, key_value_lines, print_reply, send_request
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.errors import Compacted, OstrakaError, Refused
 from ostraka.text import is_invisible

@@ -8,19 +8,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import lease_id, whole_seconds
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import Cell, as_dict, print_as
-from ostraka.cli.request import (
-    DONE,
-    NOT_DONE,
-    Table,
-    add_keyspace_option,
-    command_parser,
-    lease_id,
-    print_error,
-    send_request,
-    whole_seconds,
-)
+from ostraka.cli.request import Table, send_request
 from ostraka.client.lease import MAX_TTL
 from ostraka.errors import OstrakaError
 

@@ -29,7 +29,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, NoReturn, Self
 
-from ostraka.cli.request import NOT_DONE
+from ostraka.cli.exit_codes import NOT_DONE
 from ostraka.client import Lock
 from ostraka.client.lease import clock
 

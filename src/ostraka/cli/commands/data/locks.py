@@ -15,9 +15,11 @@ from contextlib import contextmanager, nullcontext
 from types import FrameType
 from typing import TYPE_CHECKING
 
+from ostraka.cli.argument_types import whole_seconds
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import Exact, key_cell, print_as, readable
-from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error, whole_seconds
 from ostraka.client import Leadership, Lock
 from ostraka.client.lease import MAX_TTL
 from ostraka.client.results import KeyValue

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import print_as, readable
-from ostraka.cli.request import DONE, add_keyspace_option, command_parser, integer, print_error
 from ostraka.errors import OstrakaError
 
 PAGE = 1000  # Maximum number of keys in one request.

@@ -18,8 +18,9 @@ from typing import Final
 import msgspec
 
 from ostraka.cli.connection import client_arguments
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import print_as, readable
-from ostraka.cli.request import DONE, add_keyspace_option, command_parser, print_error
 from ostraka.client import AsyncClient, KeyValue
 from ostraka.client.collections.entries import IndexEntries
 from ostraka.client.collections.keys import KeyField, encode_key

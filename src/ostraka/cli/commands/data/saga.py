@@ -9,8 +9,9 @@ from collections.abc import Sequence
 import msgspec
 
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, add_keyspace_option, command_parser, print_error
 from ostraka.client import Client
 from ostraka.errors import KeyNotFound, OstrakaError
 from ostraka.recipes.saga import Saga

@@ -15,16 +15,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from ostraka.api import etcd
+from ostraka.cli.exit_codes import WRONG_USAGE
+from ostraka.cli.options import add_consistency_options, add_keyspace_option, command_parser
 from ostraka.cli.printing import Cell
-from ostraka.cli.request import (
-    WRONG_USAGE,
-    Table,
-    add_consistency_options,
-    add_keyspace_option,
-    command_parser,
-    key_value_lines,
-    send_request,
-)
+from ostraka.cli.request import Table, key_value_lines, send_request
 from ostraka.text import NotText, invisible_hint
 
 EXAMPLE = """\

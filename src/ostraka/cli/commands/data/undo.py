@@ -12,9 +12,11 @@ from ostraka.admin import Undo, plan_undo
 from ostraka.cli.backup.commands import add_branch_options
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
+from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, confirm, print_error
+from ostraka.cli.request import confirm
 from ostraka.cli.times import add_past_options
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused

@@ -7,17 +7,12 @@ import sys
 from collections.abc import Sequence
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer
 from ostraka.cli.connection import open_client
+from ostraka.cli.exit_codes import DONE, print_error
+from ostraka.cli.options import add_keyspace_option, add_range_arguments, command_parser
 from ostraka.cli.printing import as_dict, hexadecimal, key_cell, print_as, readable
-from ostraka.cli.request import (
-    DONE,
-    add_keyspace_option,
-    add_range_arguments,
-    command_parser,
-    integer,
-    key_value_lines,
-    print_error,
-)
+from ostraka.cli.request import key_value_lines
 from ostraka.client import Event
 from ostraka.client.results import KeyValue
 from ostraka.errors import EventsLost, OstrakaError, Refused

@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.cli.argument_types import integer, whole_seconds
 from ostraka.cli.connection import client_arguments
+from ostraka.cli.options import command_parser
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import command_parser, integer, whole_seconds
 from ostraka.cli.tpcc.conditions import CONDITIONS, broken_conditions
 from ostraka.cli.tpcc.loading import load
 from ostraka.cli.tpcc.measurement import COLUMNS, run_clients

@@ -8,9 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from ostraka.cli.connection import (
-    open_client,
-)
+from ostraka.cli.connection import open_client
 from ostraka.cli.exit_codes import DONE, print_error
 from ostraka.cli.printing import Cell, Exact, as_dict, key_cell, print_as
 from ostraka.client import Client

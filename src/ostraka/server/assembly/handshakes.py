@@ -8,9 +8,7 @@ from functools import partial
 import msgspec
 
 from ostraka.database.commands import encode
-from ostraka.errors import (
-    OstrakaError,
-)
+from ostraka.errors import OstrakaError
 from ostraka.model.ids import NodeId
 from ostraka.node.directory import Directory
 from ostraka.node.group import Group
@@ -21,11 +19,7 @@ from ostraka.node.refusals import SignedRefusals
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
-from ostraka.server.tasks.member_lifecycle import (
-    disk_conflict,
-    has_registered_disk,
-    was_removed,
-)
+from ostraka.server.tasks.member_lifecycle import disk_conflict, has_registered_disk, was_removed
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.peer_network import PeerNetwork

@@ -12,13 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from ostraka.database.cluster.bootstrap import bootstrap_if_empty
 from ostraka.database.commands import Failure, MemberInfo
-from ostraka.errors import (
-    Corruption,
-    NewerFormat,
-    Removed,
-    StorageError,
-    WrongIdentity,
-)
+from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members as Configuration
@@ -59,9 +53,7 @@ from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.faulty_members import report_faulty_members, stored_culprits
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
-from ostraka.server.tasks.member_lifecycle import (
-    MemberLifecycle,
-)
+from ostraka.server.tasks.member_lifecycle import MemberLifecycle
 from ostraka.server.tasks.required_users import keep_users_enabled
 from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.server.tasks.time_marks import mark_times

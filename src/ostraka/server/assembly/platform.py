@@ -9,10 +9,7 @@ from collections.abc import Callable, Mapping
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.machine import Database, MakeApplication
 from ostraka.database.watches.watch import WatchLimits
-from ostraka.errors import (
-    Corruption,
-    StorageError,
-)
+from ostraka.errors import Corruption, StorageError
 from ostraka.model.machine import Machine, Table
 from ostraka.node.basics.clock import Clock
 from ostraka.node.basics.flush_policy import FlushPolicy

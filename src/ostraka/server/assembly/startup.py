@@ -14,10 +14,7 @@ from ostraka.server.basics.config import ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.downtime import count_downtime, is_alone, record_clocks
-from ostraka.server.tasks.member_lifecycle import (
-    MemberLifecycle,
-    membership_view,
-)
+from ostraka.server.tasks.member_lifecycle import MemberLifecycle, membership_view
 
 VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 ENDS_EXPIRED_LEASES: Final = "this member starts, and deletes the keys that have expired since its last run"

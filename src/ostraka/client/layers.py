@@ -12,11 +12,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
+from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
 from ostraka.client.kv import AsyncKV
 from ostraka.client.operations import Key
 from ostraka.client.running_work import RunningWork
-from ostraka.client.transactions import AsyncFunction, AsyncTransaction, CommitSessions
+from ostraka.client.transactions import AsyncFunction, AsyncTransaction
 from ostraka.client.watch import AsyncWatch
 
 Arguments = ParamSpec("Arguments")

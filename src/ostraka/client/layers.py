@@ -74,6 +74,16 @@ def in_background(client: LayerClient, work: Coroutine[Any, Any, None]) -> async
     return client._calls.in_background(work)
 
 
+def streams_of(watch: AsyncWatch[Any]) -> int:
+    """The number of times that a watch was created at a member. Above 1, it has reconnected."""
+    return watch._streams
+
+
+def decode_ahead(watch: AsyncWatch[Any]) -> Awaitable[None]:
+    """Prepare the events that have arrived for the watch's `pop`. It never waits."""
+    return watch._decode_ahead()
+
+
 def transact(client: LayerClient, function: Callable[[AsyncTransaction], Awaitable[Result]]) -> Awaitable[Result]:
     """Run a function of the layer in a new transaction, and again after each conflict.
 

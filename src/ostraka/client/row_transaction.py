@@ -13,7 +13,7 @@ import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Concatenate, Final, cast
+from typing import Any, Concatenate, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
@@ -21,14 +21,14 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import TXN, AsyncBasicKV
+from ostraka.client.layers import LayerClient, calls_of, transact
 from ostraka.client.own_writes import UNCOMMITTED, Write
 from ostraka.client.results import KeyValue, key_value
-from ostraka.client.transaction_view import TransactionView
+from ostraka.client.transaction_view import SnapshotCompacted, TransactionView
 from ostraka.client.transactions import Arguments, AsyncTransaction, Result
 from ostraka.errors import Compacted, FutureRevision, Overloaded, Refused
 
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
+__all__ = ["UNCOMMITTED", "RowTransaction", "SnapshotCompacted", "read_only", "rows_in", "transact_rows"]
 
 
 class RowTransaction:
@@ -55,8 +55,8 @@ class RowTransaction:
         """The revision of all reads. 0: there was none yet."""
         return self._view._snapshot
 
-    def belongs_to(self, client: AsyncClient) -> bool:
-        return self._view._calls is client._calls
+    def belongs_to(self, client: LayerClient) -> bool:
+        return self._view._calls is calls_of(client)
 
     def check_open(self) -> None:
         """Raises NotExecuted if the transaction has ended."""
@@ -219,17 +219,17 @@ def rows_in(transaction: AsyncTransaction) -> RowTransaction:
     return cast(RowTransaction, layers.get("rows") or layers.setdefault("rows", RowTransaction(transaction)))
 
 
-def read_only(client: AsyncClient) -> RowTransaction:
+def read_only(client: LayerClient) -> RowTransaction:
     """A new transaction for reads. It needs no end, and does not record what it reads."""
-    return RowTransaction(_ReadOnlyView(client._calls))
+    return RowTransaction(_ReadOnlyView(calls_of(client)))
 
 
 def transact_rows(
-    client: AsyncClient,
+    client: LayerClient,
     function: Callable[Concatenate[RowTransaction, Arguments], Awaitable[Result]],
     /,
     *args: Arguments.args,
     **kwargs: Arguments.kwargs,
 ) -> Awaitable[Result]:
     """Run a function in a new transaction, and again after each conflict."""
-    return client._transact(lambda transaction: function(rows_in(transaction), *args, **kwargs))
+    return transact(client, lambda transaction: function(rows_in(transaction), *args, **kwargs))

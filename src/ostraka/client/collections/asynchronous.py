@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
+from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
 from uuid import UUID
 
 from ostraka.client.awaited import awaited_in
@@ -38,6 +38,7 @@ from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.collections.zones import ZoneCheck
 from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.layers import LayerClient, calls_of
 from ostraka.client.row_transaction import RowTransaction, read_only, rows_in, transact_rows
 from ostraka.client.transactional import is_in_function
 from ostraka.client.transactions import AsyncTransaction, Result
@@ -46,9 +47,6 @@ from ostraka.errors import AlreadyExists, Conflict, Refused
 from ostraka.model import key_layouts
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.rules import ValueRule
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 FieldValue = str | int | float | Decimal | date | timedelta | UUID | Enum | None
 RowKey = FieldValue | tuple[FieldValue, ...]
@@ -89,7 +87,7 @@ class AsyncCollection(Generic[Row]):
 
     def __init__(
         self,
-        client: AsyncClient,
+        client: LayerClient,
         name: str,
         row_class: type[Row],
         key: Names,
@@ -410,7 +408,7 @@ class AsyncCollection(Generic[Row]):
 
     def _refuse_bypass(self) -> None:
         """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
-        if self._transaction is None and is_in_function(self._client._calls):
+        if self._transaction is None and is_in_function(calls_of(self._client)):
             raise Refused(
                 f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
                 "add .within(t). If it must survive a rollback, make it after the function"

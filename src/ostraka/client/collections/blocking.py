@@ -10,12 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overload
 
-from ostraka.client.collections.asynchronous import (
-    AsyncCollection,
-    AsyncSelection,
-    Page,
-    RowKey,
-)
+from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, RowKey
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
 from ostraka.client.collections.bulk import BulkWrite
 from ostraka.client.collections.lookup import Wrap
@@ -23,7 +18,7 @@ from ostraka.client.collections.many_keys import key_list
 from ostraka.client.collections.planner import RangeKeywords
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
-from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking
+from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking, unwrap
 from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
 from ostraka.system.signals import may_run_handler
@@ -171,7 +166,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def within(self, transaction: Transaction) -> Collection[Row]:
         """This collection in a transaction of the same client: `orders.within(t).put(order)`."""
-        return Collection(self._wrapped.within(transaction._wrapped), transaction._thread)
+        inner, thread = unwrap(transaction)
+        return Collection(self._wrapped.within(inner), thread)
 
     def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""

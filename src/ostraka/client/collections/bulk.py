@@ -21,8 +21,7 @@ from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import STEP_BYTES
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
-from ostraka.client.row_transaction import RowTransaction
-from ostraka.client.transaction_view import SnapshotCompacted
+from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
 
 if TYPE_CHECKING:

@@ -10,21 +10,19 @@ Evidence: tests/client/collections/test_drop.py.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.schema import Schema, decode_schema
 from ostraka.client.collections.steps import STEP_BYTES, next_step
+from ostraka.client.layers import LayerClient
 from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.model import key_layouts
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 MAX_DELETED_KEYS: Final = 2000  # Keys that the last deletion removes.
 
 
-async def drop(client: AsyncClient, indexes: Indexes) -> None:
+async def drop(client: LayerClient, indexes: Indexes) -> None:
     """Delete all keys of a collection."""
     prefix = indexes.name.encode() + key_layouts.COLLECTION
     while await _is_large(client, prefix):
@@ -34,7 +32,7 @@ async def drop(client: AsyncClient, indexes: Indexes) -> None:
     await client.delete(prefix=prefix)
 
 
-async def _is_large(client: AsyncClient, prefix: bytes) -> bool:
+async def _is_large(client: LayerClient, prefix: bytes) -> bool:
     keys = client.scan(prefix=prefix, page=MAX_DELETED_KEYS + 1, keys_only=True)  # A count would visit all keys.
     return all([await anext(keys, None) for _ in range(MAX_DELETED_KEYS + 1)])
 

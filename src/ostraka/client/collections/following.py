@@ -27,6 +27,7 @@ from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import row_key
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.kv import RANGE
+from ostraka.client.layers import calls_of, decode_ahead, is_closed, streams_of
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.watch import MAX_RETRY_PAUSE, AsyncWatch, Bookmark, Event
@@ -97,9 +98,9 @@ class AsyncFollower(Generic[Row]):
 
     def __init__(self, reader: RowReader[Row], position: str | None) -> None:
         self._reader: Final = reader
-        self._client: Final = reader._client
-        self._name: Final = reader._indexes.name
-        self._prefix: Final = reader._indexes.row_prefix
+        self._client: Final = reader.client
+        self._name: Final = reader.indexes.name
+        self._prefix: Final = reader.indexes.row_prefix
         beginning = _Position(crc32(self._name.encode()))
         self._at = beginning if position is None else _parse(position)
         if self._at.collection != beginning.collection:
@@ -130,7 +131,7 @@ class AsyncFollower(Generic[Row]):
                     return item
             except OstrakaError as error:
                 await self._end_watch()
-                if not (self._latest and is_temporary(error)) or self._client._calls.endpoints.closed:
+                if not (self._latest and is_temporary(error)) or is_closed(self._client):
                     raise
                 log.warning("the follower of %s keeps retrying: %s", self._name, error)
                 await clocks.sleep(MAX_RETRY_PAUSE)
@@ -146,8 +147,8 @@ class AsyncFollower(Generic[Row]):
 
     async def _begin(self) -> Restart | None:
         """Watch from the position, or from now if the position is not in this database's history."""
-        calls, at = self._client._calls, self._at
-        await self._reader._indexes.schema(await self._reader.transaction())  # It refuses another key.
+        calls, at = calls_of(self._client), self._at
+        await self._reader.indexes.schema(await self._reader.transaction())  # It refuses another key.
         header = (await calls.unary(RANGE, etcd.RangeRequest(key=self._prefix), writes=False)).header
         database = crc32(f"{header.cluster_id} {calls.keyspace if calls.is_sharded else ''}".encode())
         is_valid = at.database == database and 0 < at.revision <= header.revision
@@ -186,17 +187,17 @@ class AsyncFollower(Generic[Row]):
         try:
             if not self._events:
                 item = await self._wait_for(watch)
-                await watch._decode_ahead()
+                await decode_ahead(watch)
                 while item is not None:
                     if isinstance(item, Event):
                         self._events.append(item)
                     is_full = len(self._events) >= BATCH_ROWS and watch.revision >= self._events[-1].revision
                     item = None if is_full else watch.pop()
         except EventsLost:
-            if watch._streams == 1:
+            if streams_of(watch) == 1:
                 log.warning("the follower of %s begins again, since its next changes are compacted", self._name)
                 self._at = _Position(at.collection)
-        if watch._streams > 1 or not self._at.revision:
+        if streams_of(watch) > 1 or not self._at.revision:
             # A reconnected watch may have reached another history. It also ignores requested bookmarks, so it may
             # report a loss that lies before the position.
             await self._end_watch()
@@ -212,7 +213,7 @@ class AsyncFollower(Generic[Row]):
         """The next item; None if the watch was closed or reconnected. Meanwhile it requests bookmarks."""
 
         async def request_bookmarks() -> None:
-            while watch._streams == 1:
+            while streams_of(watch) == 1:
                 await clocks.sleep(PROGRESS_INTERVAL)
                 await watch.request_progress()
             await watch.close()  # A database that lacks the position would not even send a bookmark.

@@ -15,7 +15,7 @@ Evidence: tests/client/collections/test_collection_requests.py.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.client import outside_writes
@@ -23,12 +23,10 @@ from ostraka.client.collections.entries import Changes
 from ostraka.client.collections.schema import SchemaPairs
 from ostraka.client.collections.steps import TXN_OPERATIONS
 from ostraka.client.kv import TXN
+from ostraka.client.layers import LayerClient, calls_of, commit_sessions_of
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Result
 from ostraka.errors import Conflict, OutcomeUnknown, Refused
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 
 class _Assumptions:
@@ -71,7 +69,7 @@ class _Assumptions:
 class GuardedWrites:
     """The writes of single rows in one collection, outside of the program's transactions."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: LayerClient) -> None:
         self._client: Final = client
         self.assumed: SchemaPairs | None = None
         """The schema of the last successful write. A failure clears it, so repeated failures cost no extra request."""
@@ -86,7 +84,7 @@ class GuardedWrites:
         Then nothing was written, and never will be by this call. `is_new`: assume that the row is missing.
         """
         # The writers of a contended row wait in order, which needs the reservation of a transaction.
-        if (schema := self.assumed) is None or key in self._running or key in self._client._commit_sessions.hot_keys:
+        if (schema := self.assumed) is None or key in self._running or key in commit_sessions_of(self._client).hot_keys:
             return None
         try:
             self._running.add(key)
@@ -115,7 +113,7 @@ class GuardedWrites:
         """Check the assumptions of a change that writes nothing."""
         assert not assumptions.writes
         try:
-            reply = await self._client._calls.unary(TXN, assumptions.request(with_schema_values=True), writes=False)
+            reply = await calls_of(self._client).unary(TXN, assumptions.request(with_schema_values=True), writes=False)
         except (Refused, Conflict):
             return False
         return bool(reply.succeeded)
@@ -128,7 +126,7 @@ class GuardedWrites:
             return assumptions.request(not session or self._compared.get(session) != assumptions.schema)
 
         try:
-            reply = await self._client._commit_sessions.txn(request_in)
+            reply = await commit_sessions_of(self._client).txn(request_in)
         except (Refused, Conflict) as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 # An earlier attempt may have changed the row. A transaction would take that for another caller's work.
@@ -136,5 +134,5 @@ class GuardedWrites:
             return False
         if reply.succeeded:
             self._compared[sessions[-1]] = assumptions.schema
-            outside_writes.record(self._client._calls, assumptions.writes, reply.header.revision)
+            outside_writes.record(calls_of(self._client), assumptions.writes, reply.header.revision)
         return bool(reply.succeeded)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -22,14 +22,10 @@ from ostraka.client.collections.row_types import RowType
 from ostraka.client.collections.schema import IndexSchema, Schema, SchemaPairs, decode_schema, signature
 from ostraka.client.collections.search_fields import Unsearchable
 from ostraka.client.collections.steps import TXN_OPERATIONS, next_step
-from ostraka.client.own_writes import UNCOMMITTED
-from ostraka.client.row_transaction import RowTransaction, read_only
+from ostraka.client.layers import LayerClient
+from ostraka.client.row_transaction import UNCOMMITTED, RowTransaction, read_only
 from ostraka.errors import Refused
 from ostraka.model import key_layouts
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
-
 
 SAMPLE_ROWS: Final = 10  # Rows with which a program compares the serializers of its class.
 
@@ -44,7 +40,7 @@ class Unrepairable(NamedTuple):
 class Indexes(IndexEntries):
     """The indexes of one collection. `declared`: those that this program uses."""
 
-    def __init__(self, client: AsyncClient, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
+    def __init__(self, client: LayerClient, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
         super().__init__(name, {stored: field.name for stored, field in row_type.searched.items()})
         self._client: Final = client
         self._type: Final = row_type

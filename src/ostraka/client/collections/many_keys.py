@@ -24,7 +24,7 @@ def key_list(keys: Iterable[Any]) -> list[Any]:
 
 async def read_rows(reader: RowReader[Row], spellings: Sequence[Sequence[bytes]]) -> list[Row | None]:
     """For the spellings of each key, its row or None."""
-    client, indexes = reader._client, reader._indexes
+    client, indexes = reader.client, reader.indexes
     candidates = [[indexes.row_prefix + encoded for encoded in of_key] for of_key in spellings]
     keys = list(dict.fromkeys(key for of_key in candidates for key in of_key))
 
@@ -36,7 +36,7 @@ async def read_rows(reader: RowReader[Row], spellings: Sequence[Sequence[bytes]]
             values.update(zip(some, await _values(t, some), strict=True))
         return values
 
-    values = await (transact_rows(client, read) if reader._own is None else read(reader._own))
+    values = await (transact_rows(client, read) if reader.own is None else read(reader.own))
     rows: list[Row | None] = []
     for of_key in candidates:
         stored = [(key, data) for key in of_key if (data := values[key]) is not None]

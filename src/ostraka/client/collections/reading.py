@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
+from typing import Any, Final, Generic, NamedTuple
 
 import msgspec
 
@@ -23,13 +23,11 @@ from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.steps import next_step
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.layers import LayerClient
 from ostraka.client.operations import prefix_end
 from ostraka.client.row_transaction import RowTransaction, read_only, transact_rows
 from ostraka.errors import AlreadyExists, NoSpace, OstrakaError, PermissionDenied, Refused
 from ostraka.values.typed_json.corrections import SUFFIX, is_correction
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 MAX_UNREPAIRABLE_SEARCHES: Final = 10_000  # A collection that remembers more of them forgets them all.
 CHECKED_ROWS: Final = 25  # Rows whose unique values one request reads. Servers limit its number of operations.
@@ -62,9 +60,9 @@ class _Completion(NamedTuple):
     async def store(self) -> bytes | None:
         """Returns the row's JSON; None if it was not stored. Raises Refused if the next read would then differ."""
         try:
-            return await self.reader._complete(self.key, self.chosen)
+            return await self.reader.complete(self.key, self.chosen)
         except OstrakaError as error:  # For example, this user may only read.
-            row_type = self.reader._type
+            row_type = self.reader.row_type
             if all(row_type.decode(self.key, data, self.indexed)[1] == seen for data, seen in self.chosen.items()):
                 return None
             raise Refused(
@@ -77,35 +75,35 @@ class RowReader(Generic[Row]):
     """Decodes and completes rows. `own`: the program's transaction."""
 
     def __init__(
-        self, client: AsyncClient, row_type: RowType[Row], indexes: Indexes, own: RowTransaction | None
+        self, client: LayerClient, row_type: RowType[Row], indexes: Indexes, own: RowTransaction | None
     ) -> None:
-        self._client: Final = client
-        self._type: Final = row_type
-        self._indexes: Final = indexes
-        self._own: Final = own
+        self.client: Final = client
+        self.row_type: Final = row_type
+        self.indexes: Final = indexes
+        self.own: Final = own
 
     async def transaction(self) -> RowTransaction:
         """The program's transaction, or a new one for reads, which needs no exit."""
-        return self._own or read_only(self._client)
+        return self.own or read_only(self.client)
 
     async def row(self, key: bytes, data: bytes, t: RowTransaction | None = None) -> tuple[Row, bytes]:
         """A stored row, and its complete JSON. `t`: a transaction to read the schema. Raises ValueError."""
-        row, is_final = self._type.read(key, data)
+        row, is_final = self.row_type.read(key, data)
         if is_final:
             return row, data
         t = t or await self.transaction()
-        row, completed = await self._indexes.decode(t, key, data)
+        row, completed = await self.indexes.decode(t, key, data)
         if completed == data:
             return row, data
-        completion = _Completion(self, key, (await self._indexes.schema(t)).indexed, {data: completed})
-        if self._own is not None:
-            completed = self._own.afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
+        completion = _Completion(self, key, (await self.indexes.schema(t)).indexed, {data: completed})
+        if self.own is not None:
+            completed = self.own.afterwards.setdefault(key, completion).chosen.setdefault(data, completed)
         elif (stored := await completion.store()) is not None:
             completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
-        return await self._indexes.decode(t, key, completed)
+        return await self.indexes.decode(t, key, completed)
 
-    async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
-        return await transact_rows(self._client, self._indexes.complete_row, key, chosen)
+    async def complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
+        return await transact_rows(self.client, self.indexes.complete_row, key, chosen)
 
     async def complete_index(self, t: RowTransaction, index: IndexSchema, ranges: Ranges) -> bool:
         """Complete the rows that a lookup would miss, since the index has them under a wrong default.
@@ -114,7 +112,7 @@ class RowReader(Generic[Row]):
         Raises Refused if rows stay incomplete, and the lookup would be wrong because of them.
         """
         searches = await self._searches(t, index, ranges)
-        known = [self._indexes.unrepairable.get(search, Unrepairable()) for search in searches]
+        known = [self.indexes.unrepairable.get(search, Unrepairable()) for search in searches]
         queries = [
             etcd.RangeRequest(
                 key=search.prefix,
@@ -144,46 +142,46 @@ class RowReader(Generic[Row]):
     async def _require_right_selection(self, index: IndexSchema, search: _Search, ranges: Ranges) -> None:
         """Raise Refused if the entry of an incomplete row is in the ranges, but its value is not, or the reverse."""
         t = await self.transaction()  # It sees the repairs that have succeeded.
-        stored = await self._indexes.stored(t, index)
+        stored = await self.indexes.stored(t, index)
         after, is_last = None, False
         while not is_last:
             pairs, is_last = await next_step(t, search.prefix, after)
             after = pairs[-1].key if pairs else None
-            rows = await _rows_of(t, [self._indexes.row_prefix + pair.value for pair in pairs])
+            rows = await _rows_of(t, [self.indexes.row_prefix + pair.value for pair in pairs])
             repairs = await self._repairs(t, rows)
             misplaced = []
             for key, data in rows:
-                encoded = key.removeprefix(self._indexes.row_prefix)
+                encoded = key.removeprefix(self.indexes.row_prefix)
                 with suppress(ValueError):  # A plain put has replaced the row.
                     if key in repairs:
-                        right = self._indexes.entries(stored, encoded, repairs[key][data])
+                        right = self.indexes.entries(stored, encoded, repairs[key][data])
                     else:  # It has None, or does not fit the class. A field that it lacks has the declared default.
-                        right = self._indexes.entries(index, encoded, data)
-                    is_found = any(entry in ranges for entry in self._indexes.entries(stored, encoded, data))
+                        right = self.indexes.entries(index, encoded, data)
+                    is_found = any(entry in ranges for entry in self.indexes.entries(stored, encoded, data))
                     if is_found != any(map(ranges.selects, right)):
                         misplaced.append(key)
-            if misplaced and (self._own is None or not repairs.keys() >= set(misplaced)):
+            if misplaced and (self.own is None or not repairs.keys() >= set(misplaced)):
                 raise Refused(
                     f"a lookup by {', '.join(field.name for field in index.fields)} can't be complete: rows of "
-                    f"{self._indexes.name} lack an indexed field, and their default can't be stored. Call rewrite() as "
-                    f"a user who may write, with old_class=… if they don't fit {self._type.row_class.__name__}"
+                    f"{self.indexes.name} lack an indexed field, and their default can't be stored. Call rewrite() as "
+                    f"a user who may write, with old_class=… if they don't fit {self.row_type.row_class.__name__}"
                 )
             if misplaced:
                 await self._store_repairs(index, {key: repairs[key] for key in misplaced})
 
     async def _searches(self, t: RowTransaction, index: IndexSchema, ranges: Ranges) -> list[_Search]:
-        stored = await self._indexes.stored(t, index)
-        fields = [self._type.searched[field.name] for field in index.fields]
+        stored = await self.indexes.stored(t, index)
+        fields = [self.row_type.searched[field.name] for field in index.fields]
         searches = []
         if stored.fields != index.fields or any(field.may_be_computed for field in fields):
-            searches.append(_Search(self._indexes.marks_of(index), None, may_write=True))
+            searches.append(_Search(self.indexes.marks_of(index), None, may_write=True))
         for position, field in enumerate(fields):
             if field.stored.path:  # Its marks lead to all incomplete rows.
                 continue
             if stored.fields[position].default is None and field.has_default and not field.is_optional:
                 # In the program's transaction, writes can fail its commit. So for a later field, it stores only
                 # the defaults that decide the result.
-                may_write = self._own is None or position == 0
+                may_write = self.own is None or position == 0
                 # Older clients and the build of an index write no marks.
                 searches += [_Search(prefix, position, may_write) for prefix in ranges.null_prefixes(position)]
         return searches
@@ -200,7 +198,7 @@ class RowReader(Generic[Row]):
             if not pairs:
                 break
             after = pairs[-1].key
-            keys = [self._indexes.row_prefix + pair.value for pair in pairs]
+            keys = [self.indexes.row_prefix + pair.value for pair in pairs]
             rows = await _rows_of(t, keys)
             if search.may_write:
                 repairs = await self._repairs(t, rows)
@@ -223,15 +221,15 @@ class RowReader(Generic[Row]):
             return False
         has_own_writes |= any(key.startswith(search.prefix) for key in t.writes)
         if unrepairable == entries > 0 and not has_own_writes:
-            if len(self._indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
-                self._indexes.unrepairable.clear()
-            self._indexes.unrepairable[search] = Unrepairable(entries, t.snapshot)
+            if len(self.indexes.unrepairable) >= MAX_UNREPAIRABLE_SEARCHES:
+                self.indexes.unrepairable.clear()
+            self.indexes.unrepairable[search] = Unrepairable(entries, t.snapshot)
         return True
 
     def fits(self, key: bytes, data: bytes) -> bool:
         """True if the class can read this row."""
         try:
-            self._type.read(key, data)
+            self.row_type.read(key, data)
         except ValueError:
             return False
         return True
@@ -241,18 +239,18 @@ class RowReader(Generic[Row]):
         repairs = {}
         for key, data in rows:
             with suppress(ValueError):
-                if (completed := (await self._indexes.decode(t, key, data))[1]) != data:
+                if (completed := (await self.indexes.decode(t, key, data))[1]) != data:
                     repairs[key] = {data: completed}
         return repairs
 
     async def _store_repairs(self, index: IndexSchema, repairs: _Repairs) -> bool:
         """Store the defaults of rows, and remove their marks. Returns False if any of that is refused."""
-        if self._own is not None:
-            async with self._own.exclusive:  # The lookup must find the rows in this transaction's snapshot.
-                await self._own.load(list(repairs))
+        if self.own is not None:
+            async with self.own.exclusive:  # The lookup must find the rows in this transaction's snapshot.
+                await self.own.load(list(repairs))
                 for key, chosen in repairs.items():
-                    seen = self._own.afterwards.get(key)
-                    await self._indexes.complete_row(self._own, key, chosen | (seen.chosen if seen else {}))
+                    seen = self.own.afterwards.get(key)
+                    await self.indexes.complete_row(self.own, key, chosen | (seen.chosen if seen else {}))
             return True
         duplicates = await self._duplicates(repairs)
         keys = [key for key in repairs if key not in duplicates]
@@ -265,33 +263,33 @@ class RowReader(Generic[Row]):
 
     async def _duplicates(self, repairs: _Repairs) -> set[bytes]:
         """The keys of the rows whose defaults a unique index refuses."""
-        if not any(index.unique for index in self._indexes.declared):
+        if not any(index.unique for index in self.indexes.declared):
             return set()
         t = await self.transaction()
-        prefix = self._indexes.row_prefix
+        prefix = self.indexes.row_prefix
         rows = [(key.removeprefix(prefix), row) for key, chosen in repairs.items() for row in chosen.values()]
         duplicates = set()
         for first in range(0, len(rows), CHECKED_ROWS):
-            await self._indexes.load_for_write(t, rows[first : first + CHECKED_ROWS])
+            await self.indexes.load_for_write(t, rows[first : first + CHECKED_ROWS])
         for key, row in rows:
             try:
-                await self._indexes.writes_of(t, await self._indexes.schema(t), key, row)
+                await self.indexes.writes_of(t, await self.indexes.schema(t), key, row)
             except AlreadyExists:
                 duplicates.add(prefix + key)
         return duplicates
 
     async def _try_complete(self, index: IndexSchema, key: bytes, chosen: dict[bytes, bytes]) -> OstrakaError | None:
         """Store a row's defaults, and remove its mark. Returns the error if that is refused."""
-        mark = self._indexes.marks_of(index) + key.removeprefix(self._indexes.row_prefix)
+        mark = self.indexes.marks_of(index) + key.removeprefix(self.indexes.row_prefix)
 
         async def complete(t: RowTransaction) -> None:
             await t.load([key, mark])
-            await self._indexes.complete_row(t, key, chosen)
+            await self.indexes.complete_row(t, key, chosen)
             if await t.value(mark) is not None:
                 t.set(mark, None)
 
         try:
-            await transact_rows(self._client, complete)
+            await transact_rows(self.client, complete)
         except (PermissionDenied, NoSpace, AlreadyExists) as error:
             return error
         return None

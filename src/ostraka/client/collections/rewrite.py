@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import Any, Final, Generic
 
 import msgspec
 
@@ -13,6 +13,7 @@ from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.collections.steps import next_step
+from ostraka.client.layers import LayerClient
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.errors import Refused, TooLarge
@@ -20,9 +21,6 @@ from ostraka.values.declarations import fields_of
 from ostraka.values.typed_json import Codec
 from ostraka.values.typed_json.corrections import SUFFIX
 from ostraka.values.typed_json.failures import reason_of
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 MAX_STEP_ROWS: Final = 100  # Rows that one transaction rewrites.
 
@@ -64,7 +62,7 @@ class Rewrite(Generic[Row]):
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
         self._step_rows = MAX_STEP_ROWS
 
-    async def run(self, client: AsyncClient, key: bytes, report: Callable[[int], object] | None) -> int:
+    async def run(self, client: LayerClient, key: bytes, report: Callable[[int], object] | None) -> int:
         """Continue the rewrite whose progress is in this key. Returns its number of rows."""
         while True:
             rows = self._step_rows

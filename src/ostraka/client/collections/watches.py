@@ -95,9 +95,9 @@ def row_key(reader: RowReader[Any], stored_key: bytes) -> Any:
 
     It never comes from the row, since a deletion has none, and must have the same key as the row's other changes.
     """
-    fields = [reader._type.searched[field.name] for field in reader._type.key]
+    fields = [reader.row_type.searched[field.name] for field in reader.row_type.key]
     try:
-        *parts, rest = stored_key.removeprefix(reader._indexes.row_prefix).split(b"#")
+        *parts, rest = stored_key.removeprefix(reader.indexes.row_prefix).split(b"#")
         values = tuple(_value_of(field, part + b"#") for field, part in zip(fields, parts, strict=True))
     except (ArithmeticError, ValueError):
         return stored_key

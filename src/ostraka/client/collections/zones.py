@@ -9,17 +9,15 @@ Evidence: tests/client/collections/test_purge_slips.py.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from ostraka.client.collections.keys import field_values, has_zone
 from ostraka.client.collections.ranges import Ranges, TimeBound
 from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.layers import LayerClient
 from ostraka.client.results import Order
-
-if TYPE_CHECKING:
-    from ostraka.client.asynchronous import AsyncClient
 
 
 class ZoneMismatch(ValueError):
@@ -56,7 +54,7 @@ class ZoneCheck:
     The selected rows would not do: a count reads none, and a wrong bound may select none.
     """
 
-    def __init__(self, client: AsyncClient, row_prefix: bytes) -> None:
+    def __init__(self, client: LayerClient, row_prefix: bytes) -> None:
         self._client: Final = client
         self._row_prefix: Final = row_prefix
         self._passed: Final[set[tuple[str, bool]]] = set()  # The name of a field, and `TimeBound.has_zone`.

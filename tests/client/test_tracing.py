@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from dataclasses import dataclass
 
 import pytest
 from opentelemetry import baggage, context, propagate, trace
@@ -54,6 +55,21 @@ def test_calls_and_transactions_are_spans_without_values(member, spans):
     assert {f"{within}Range default", f"{within}Commit default", "request > Range default"} <= {*spans.paths()}
     assert read.kind is trace.SpanKind.CLIENT and read.attributes["db.operation.name"] == "Range"
     assert failed.attributes["error.type"] == "KeyError" and not failed.status.is_ok and read.status.is_ok
+
+
+@dataclass
+class User:
+    name: str
+
+
+async def test_a_selection_leaves_the_span_of_its_caller_current(member, spans):
+    async with AsyncClient(member) as client:
+        users = client.collection("users", User, key="name")
+        await users.put(User("ann"))
+        with spans.begin("request") as request:
+            await users.find()
+            assert trace.get_current_span() is request
+    assert "request > Range default" in spans.paths()
 
 
 def test_a_trace_continues_through_a_queue_and_its_failed_attempts(member, spans):

@@ -61,7 +61,7 @@ class AliasedInput:
     def of_field(self, name: str, value: Any) -> Any:
         """As `of_record`, for one field."""
         by_name = self._is_stored or takes_names(self._kind, name)
-        if by_name and not _needs_aliases(self._kind):
+        if by_name and not needs_aliases(self._kind):
             return value
         return self._converted(value, _field_place(self._kind, name)._replace(by_name=by_name))
 
@@ -149,7 +149,7 @@ def with_aliases(kind: Any, validate_json: Callable[[bytes], Any], restores: boo
     """
 
     def decode(data: bytes) -> Any:
-        if not _needs_aliases(kind):
+        if not needs_aliases(kind):
             return validate_json(data)
         aliased = AliasedInput(kind, is_stored=True)
         with suppress(ValueError) if restores else nullcontext():
@@ -237,7 +237,8 @@ def _fit(value: Any, place: _Place) -> int:
 
 
 @lru_cache(maxsize=1024)
-def _needs_aliases(kind: Any) -> bool:
+def needs_aliases(kind: Any) -> bool:
+    """True if a class has both an alias and a model with its own `__init__`, at any depth."""
     schema, definitions = _schema_of(kind), definitions_of(kind)
     has_aliases = any("validation_alias" in inner for inner in _schemas_in(schema, definitions))
     return has_aliases and _has_own_init(schema, definitions)

@@ -6,7 +6,7 @@ from inspect import signature
 from types import SimpleNamespace
 from typing import Any, Final
 
-from ostraka.values.declarations import is_model
+from ostraka.values.declarations import is_model, is_table
 from ostraka.values.pydantic_internals import decorators_of, is_pydantic
 from ostraka.values.typed_json.aliases import schemas_of
 
@@ -29,9 +29,22 @@ def may_change_fields(kind: Any) -> bool:
 
 
 def _runs_code(schema: dict[str, Any]) -> bool:
-    if schema.get("type", "").startswith("function") or schema.get("custom_init") or schema.get("post_init"):
+    if schema.get("type", "").startswith("function") or schema.get("post_init"):
+        return True
+    if schema.get("custom_init") and not (is_table(schema["cls"]) and has_plain_constructor(schema["cls"])):
         return True
     return any(schema.get(option) or schema.get("config", {}).get(f"str_{option}") for option in _CONVERSIONS)
+
+
+def has_plain_constructor(table: Any) -> bool:
+    """True if neither a method of the program nor a listener of SQLAlchemy sees the columns of a new table."""
+    mapper = table.__mapper__
+    manager = mapper.class_manager
+    methods = manager.original_init, table.__setattr__, table.model_validate_json
+    if any(method.__module__ not in ("sqlmodel.main", "pydantic.main") for method in methods) or mapper.validators:
+        return False
+    has_set_listener = any(manager[name].dispatch.set for name in table.model_fields if name in manager)
+    return not has_set_listener and len(manager.dispatch.init) == 1  # SQLAlchemy has one listener itself.
 
 
 def run_hooks(record: Any) -> None:

@@ -30,6 +30,7 @@ Kind = Literal["json", "number", "time"]
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _path_of: Final = attrgetter("path")
 _ESCAPED: Final = re.compile(r"[\x00-%]")
+_ESCAPES: Final = {chr(code): f"%{code:02X}" for code in range(ord("%"), -1, -1)}  # % is first: the others add it.
 _DURATION: Final = re.compile(r"(-?)P(?:(\d+)Y)?(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
 _LARGEST_PLAIN: Final = 1 << 64
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
@@ -114,8 +115,11 @@ def is_incomplete(document: Mapping[str, Any], fields: Sequence[KeyField]) -> bo
     return False
 
 
-def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
-    """Encode the JSON values of the first fields. Raises ValueError if they can't be part of a key."""
+def encode_key(fields: Sequence[KeyField], values: Sequence[Any], is_searched: bool = False) -> bytes:
+    """Encode the JSON values of the first fields. Raises ValueError if they can't be part of a key.
+
+    `is_searched`: they may have any length, as a field without an index may. Requests get them `shortened`.
+    """
     encoded = b""
     for field, value in zip(fields, values, strict=False):
         try:
@@ -123,9 +127,14 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
         except (ArithmeticError, ValueError):
             expected = "a string, a number or a bool" if field.kind == "json" else f"a finite {field.kind}"
             raise ValueError(f"{field.name} is in a key or index, so it must be {expected}") from None
-        if len(encoded) > MAX_KEY_BYTES:
+        if len(encoded) > MAX_KEY_BYTES and not is_searched:
             raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
     return encoded
+
+
+def shortened(searched: bytes) -> bytes:
+    """The beginning of encoded values. It is longer than those of any key, so it has the same order with each one."""
+    return searched[: 2 * MAX_KEY_BYTES]
 
 
 def key_as_text(encoded: bytes) -> str:
@@ -198,7 +207,7 @@ def _encode(kind: Kind, value: Any) -> str:
         case ("number", str()) | ("json" | "number", int() | float()):
             return _encode_number(Decimal(str(value)))
         case "json", str():
-            return "s:" + _ESCAPED.sub(lambda match: f"%{ord(match[0]):02X}", value)
+            return "s:" + (_escaped(value) if _ESCAPED.search(value) else value)
         case "time", str():
             time = datetime.fromisoformat(value)
             time = time.astimezone(UTC).replace(tzinfo=None) if time.tzinfo else time
@@ -206,11 +215,25 @@ def _encode(kind: Kind, value: Any) -> str:
     raise ValueError("it has another type")
 
 
+def _escaped(text: str) -> str:
+    # A regular expression would keep an object for each match: 400 MB for a text of 5 MB.
+    for character, escape in _ESCAPES.items():
+        if character in text:
+            text = text.replace(character, escape)
+    return text
+
+
+def is_in_range(number: Decimal) -> bool:
+    """False for a number that no key can have. A short text, such as 1e999999999, may stand for a huge one."""
+    return number.is_finite() and abs(number.adjusted()) < EXPONENT_BIAS
+
+
 def _encode_number(number: Decimal) -> str:
     if number.is_zero():
         return "n"
-    if not number.is_finite() or abs(number.adjusted()) >= EXPONENT_BIAS:
+    if not is_in_range(number):
         raise ValueError("it is out of range")
-    text = f"{number.adjusted() + EXPONENT_BIAS:03}:" + "".join(map(str, number.as_tuple().digits)).rstrip("0")
+    digits = f"{number.copy_abs():e}".partition("e")[0].replace(".", "")
+    text = f"{number.adjusted() + EXPONENT_BIAS:03}:{digits.rstrip('0')}"
     # More digits make a negative number smaller, so its end must come after all digits.
     return f"p{text}" if number > 0 else f"m{text.translate(_COMPLEMENT)}~"

@@ -11,21 +11,35 @@ from decimal import Decimal
 from enum import Enum, EnumType
 from fractions import Fraction
 from ipaddress import ip_address
-from numbers import Number
+from itertools import islice
+from numbers import Number, Rational
 from types import NoneType
 from typing import Any, Final, get_args
 from uuid import UUID
 
 import msgspec
 
-from ostraka.client.collections.keys import KeyField, Kind, encode_key, field_values, in_order, json_type, seconds_of
+from ostraka.client.collections.keys import (
+    MAX_KEY_BYTES,
+    KeyField,
+    Kind,
+    encode_key,
+    field_values,
+    in_order,
+    is_in_range,
+    json_type,
+    seconds_of,
+)
 from ostraka.client.collections.paths import Part, parts_of
 from ostraka.errors import Refused
+from ostraka.values import differences
 from ostraka.values.declarations import classes_of, fields_of, is_model
 from ostraka.values.pydantic_internals import partial_model, validator_of
-from ostraka.values.shapes import SCALARS, get_field
+from ostraka.values.shapes import MAX_DEPTH, SCALARS, get_field
 from ostraka.values.typed_json.frozen_dates import real_class, real_value
 from ostraka.values.typed_json.hooks import hooks_of
+
+MAX_SEARCHED_BITS: Final = 8 * MAX_KEY_BYTES  # The time to convert a larger integer grows quadratically.
 
 _NUMBERS: Final = (int, float, Decimal)
 _CONTAINERS: Final = (tuple, list, set, frozenset, dict)
@@ -39,7 +53,7 @@ _PYDANTIC_CLASSES: Final = {
 
 _NUMBERS_IN_TEXT: Final[dict[str, Callable[[str], Any]]] = {
     "timedelta": seconds_of,
-    "Fraction": lambda text: float(Fraction(text)),
+    "Fraction": lambda text: float(Fraction(_bounded(text))),
     **dict.fromkeys(("IPv4Address", "IPv6Address", "IPvAnyAddress"), lambda text: int(ip_address(text))),
 }
 """Classes whose JSON has another order than their values, each with a function from that text to a number."""
@@ -116,12 +130,14 @@ class SearchField:
 
     def encode(self, value: Any) -> bytes:
         """A search value as a part of a key. Raises ValueError."""
-        return encode_key([self.stored], [self.stored_form(value)])
+        return encode_key([self.stored], [self.stored_form(value)], is_searched=True)
 
     def stored_form(self, value: Any, is_bound: bool = False) -> Any:
         """A search value as the JSON of a row has it. `is_bound`: it is the start or end of a range."""
         if value is None:
             return None
+        if type(value) is not str and _is_huge(value):
+            raise ValueError(f"the search value for {self.name} is a huge {type(value).__name__}: give a smaller one")
         if _is_record(value) and not any(cls in self._classes for cls in type(value).__mro__):
             raise ValueError(
                 f"the search value for {self._row_class.__name__}.{self.name} is a whole {type(value).__name__}: "
@@ -143,7 +159,7 @@ class SearchField:
 
     def encode_as_given(self, value: Any) -> bytes:
         """As `encode`, for a value that is already in its stored form."""
-        return encode_key([self.stored], [_plain(value)])
+        return encode_key([self.stored], [_plain(value)], is_searched=True)
 
     def can_find(self, stored: Any, is_validated: bool) -> bool:
         """True if a search can find this JSON value, or it may be an enum member of another version."""
@@ -166,7 +182,7 @@ class SearchField:
 
     def is_comparable(self, bound: Any) -> bool:
         """True if a bound has the field's type, or is text for it, and the encoding keeps the order of this type."""
-        if bound is None:
+        if bound is None or _is_huge(bound):
             return False
         try:
             typed = self._typed(self.rounded_up(bound))
@@ -189,6 +205,10 @@ class SearchField:
         """A search value with the declared type. Validators and constraints don't apply: `start=0` is always valid."""
         if type(value) in self._classes or Any in self._classes:
             return value
+        if isinstance(value, Decimal) and value and not is_in_range(value):
+            raise ValueError("it is out of range")
+        if Fraction in self._classes and isinstance(text := _plain(value), str):
+            _bounded(text)
         for kind in self._classes:
             with suppress(TypeError, ValueError, ArithmeticError, msgspec.ValidationError):
                 return _converted(value, kind)
@@ -254,6 +274,30 @@ class SearchField:
         return False
 
 
+def shown(value: Any) -> str:
+    """A search value for a message."""
+    beginning = value[:80] if isinstance(value, str | bytes) else value
+    return f"<a huge {type(value).__name__}>" if _is_huge(value) else f"{beginning!r:.80}"
+
+
+def _is_huge(value: Any) -> bool:
+    """True if a value has too many parts or digits to be converted. Text takes only linear time, so it never is."""
+    if type(value) in differences.ATOMS or type(value) is datetime:
+        return type(value) is int and value.bit_length() > MAX_SEARCHED_BITS
+    parts = list(islice(differences.parts_of(value), MAX_DEPTH + 1))
+    integers = [
+        int(side) for part in parts if isinstance(part, Rational) for side in (part.numerator, part.denominator)
+    ]
+    return len(parts) > MAX_DEPTH or any(map(_is_huge, integers))
+
+
+def _bounded(fraction: str) -> str:
+    """Raises ValueError if `Fraction` would compute a huge power of ten for this text."""
+    if len(fraction) > MAX_KEY_BYTES or re.search(r"[eE][-+]?[\d_]{4}", fraction):
+        raise ValueError("it is out of range")
+    return fraction
+
+
 def _is_record(value: Any) -> bool:
     return type(value) not in SCALARS and (
         is_model(type(value)) or is_dataclass(value) or isinstance(value, msgspec.Struct)
@@ -263,7 +307,7 @@ def _is_record(value: Any) -> bool:
 def _is_day(value: Any) -> bool:
     """True for a date without a time, and for its text."""
     with suppress(TypeError, ValueError):
-        return bool(date.fromisoformat(_plain(value)))
+        return not _is_huge(value) and bool(date.fromisoformat(_plain(value)))
     return False
 
 
@@ -278,6 +322,8 @@ def _converted(value: Any, kind: Any) -> Any:
         return datetime.fromisoformat(plain)  # A date means its midnight.
     if kind in _NUMBERS:
         number = Decimal(str(plain))
+        if number and not is_in_range(number):
+            return number
         return kind(number) if Decimal(str(kind(number))) == number else number  # 2.5 is a valid bound for integers.
     return msgspec.convert(plain, kind, strict=False, dec_hook=lambda custom, value: custom(value))
 

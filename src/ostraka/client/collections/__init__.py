@@ -6,6 +6,7 @@
 - `reading`       rows that another version of their class has written;
 - `guarded_writes`  the write of one row without a transaction;
 - `bulk`          writes and deletions of many rows;
+- `row_deletion`  the deletion of a row that is too large for one transaction;
 - `many_keys`     reads of many rows by their keys;
 - `watches`       the changes of rows; `following` puts the existing rows first; `blocking_watches`: for threads;
 - `drop`          the removal of a collection;

@@ -32,6 +32,7 @@ from ostraka.client.collections.planner import Planner, Query, RangeKeywords
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Converter, Rewrite
+from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.collections.schema import IndexSchema, SchemaPairs
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
@@ -43,7 +44,7 @@ from ostraka.client.row_transaction import RowTransaction, read_only, rows_in, t
 from ostraka.client.transactional import is_in_function
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.watch import Bookmark
-from ostraka.errors import AlreadyExists, Conflict, Refused
+from ostraka.errors import AlreadyExists, Conflict, Refused, TooLarge
 from ostraka.model import key_layouts
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.rules import ValueRule
@@ -252,6 +253,7 @@ class AsyncCollection(Generic[Row]):
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
         spellings = self._spellings(key)
+        chosen: list[tuple[bytes, bytes, Row]] = []
 
         async def delete(t: Changes) -> Row | None:
             if (found := await self._stored_row(t, spellings)) is None:
@@ -259,10 +261,20 @@ class AsyncCollection(Generic[Row]):
             encoded, stored = found
             stored_key = self._indexes.row_prefix + encoded
             row: Row = (await self._indexes.decode(t, stored_key, stored))[0]
+            chosen.append((encoded, stored, row))
             await self._indexes.write_row(t, encoded, None)
             return row
 
-        return await self._change_row(delete, spellings[0])
+        while True:
+            try:
+                return await self._change_row(delete, spellings[0])
+            except TooLarge:
+                if not chosen or self._transaction is not None:
+                    raise
+            encoded, stored, row = chosen.pop()
+            await to_loop()
+            if await delete_in_steps(self._client, self._indexes, encoded, stored):
+                return row
 
     async def _stored_row(self, t: Changes, spellings: Sequence[bytes]) -> tuple[bytes, bytes] | None:
         """The encoded key and the JSON of the row with one of these keys, or None."""

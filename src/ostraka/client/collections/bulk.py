@@ -11,15 +11,16 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple
 
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import key_as_text, lacks_field
 from ostraka.client.collections.lookup import Found, Lookup
 from ostraka.client.collections.ranges import KeywordRanges, PairScan
+from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.schema import IndexSchema
-from ostraka.client.collections.steps import STEP_BYTES
+from ostraka.client.collections.steps import STEP_BYTES, in_parts
 from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
 from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
@@ -33,7 +34,6 @@ BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, the
 
 Change = Callable[..., Awaitable[Any]]
 """See `AsyncCollection._change`."""
-Item = TypeVar("Item")
 
 
 class _Written(NamedTuple):
@@ -52,17 +52,6 @@ class _Bulk:
         self._commits: Final = commits
         self._taken = 0  # Rows that are or may be written. After an interrupt, the loop may still send the batch.
         self.done = 0
-
-    async def _in_parts(self, commit: Callable[[Sequence[Item]], Awaitable[None]], batch: Sequence[Item]) -> None:
-        """Commit a batch, and halve it while it is too large."""
-        try:
-            return await commit(batch)
-        except TooLarge:  # The size also depends on the indexes, and on stored fields that the class lacks.
-            if len(batch) == 1:
-                raise
-        half = len(batch) // 2
-        await self._in_parts(commit, batch[:half])
-        await self._in_parts(commit, batch[half:])
 
     @contextmanager
     def reporting(self) -> Iterator[None]:
@@ -113,7 +102,7 @@ class BulkWrite(_Bulk, Generic[Row]):
         if not batch:
             return
         try:
-            await self._in_parts(self._store, batch)
+            await in_parts(self._store, batch)
         except (NotExecuted, ValueError):
             self._taken = self.done
             raise
@@ -156,6 +145,7 @@ class BulkDelete(_Bulk, Generic[Row]):
         self._collection: Final = collection
         self._lookup: Final = lookup
         self._plan: Final = lookup.plan
+        self._chosen: Final[list[tuple[bytes, bytes]]] = []  # The encoded key and the JSON of each row in a commit.
         self._has_warned = False
 
     async def run(self) -> None:
@@ -171,17 +161,28 @@ class BulkDelete(_Bulk, Generic[Row]):
     async def _delete_scanned(self, scan: PairScan) -> None:
         while pairs := await scan.take(BATCH_READS):
             if found := await self._lookup.doomed(pairs):
-                await self._in_parts(self._delete, found)
+                await in_parts(self._delete, found)
 
     async def _delete(self, found: Sequence[Found]) -> None:
         self._taken = self.done + len(found)
         rows = [(key.removeprefix(self._indexes.row_prefix), None) for _, key, _ in found]
         try:
-            self.done += await self._change(partial(self._write, found), rows)
+            self.done += await self._commit(found, rows)
         except (NotExecuted, ValueError):
             self._taken = self.done
             raise
         self._taken = self.done
+
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
+        while True:
+            self._chosen.clear()
+            try:
+                return int(await self._change(partial(self._write, found), rows))
+            except TooLarge:
+                if len(found) > 1 or not self._commits or not self._chosen:
+                    raise
+            if await delete_in_steps(self._collection._client, self._indexes, *self._chosen[-1]):
+                return 1
 
     async def _write(self, found: Sequence[Found], t: RowTransaction) -> int:
         schema = await self._indexes.checked_schema(t)
@@ -201,6 +202,7 @@ class BulkDelete(_Bulk, Generic[Row]):
                 # A function may use the program's transaction, which is locked here. So a changed row stays in it.
                 is_selected = self._commits and all(await self._lookup.accepts([(await reader.row(key, row))[0]]))
             if is_selected:
+                self._chosen.append((key.removeprefix(self._indexes.row_prefix), row))
                 await self._indexes.write_row(t, key.removeprefix(self._indexes.row_prefix), None, schema)
                 deleted += 1
         return deleted

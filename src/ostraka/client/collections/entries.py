@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from itertools import product
 from typing import Any, Final, Protocol
@@ -18,6 +18,7 @@ from ostraka.model import key_layouts
 
 MAX_ROW_ENTRIES: Final = 5000  # Entries of one row in one index. A transaction must be able to replace them all.
 MAX_ROW_ENTRY_BYTES: Final = 512 << 10  # Their total size.
+MAX_DELETION_BYTES: Final = 1500 << 10  # The deletion of a row's entries in all indexes. It must fit in a request.
 
 
 class Values(Protocol):
@@ -63,19 +64,32 @@ class IndexEntries:
         if (stored := await t.value(self.row_prefix + key)) is not None:
             with suppress(ValueError):
                 before = self._document(key, stored)
+        size = size_before = 0
         for index in indexes:
             new = set() if document is None else self._entries(index, key, document)
             try:
                 old = set() if before is None else self._entries(index, key, before)
             except ValueError:
                 old = set()
+            size += deletion_size(new)
+            size_before += deletion_size(old)
             if document is not None and is_incomplete(document, index.fields):
                 writes[self.marks_of(index) + key] = key
             elif before is not None and is_incomplete(before, index.fields):
                 writes[self.marks_of(index) + key] = None
             if old != new:
                 writes |= await self._replaced_entries(t, index, key, sorted(old - new), sorted(new - old))
+        if size > size_before:  # Releases up to 0.13.0 have stored larger rows.
+            self.require_deletable(key, size)
         return writes
+
+    def require_deletable(self, key: bytes, size: int) -> None:
+        """Raise ValueError if one transaction can't delete a row whose entries have this `deletion_size`."""
+        if size > MAX_DELETION_BYTES:
+            raise ValueError(
+                f"the row {self.row_prefix + key!r}: its entries in all indexes take {size >> 10} KiB, but the limit "
+                f"is {MAX_DELETION_BYTES >> 10} KiB: store the items of its lists as the rows of another collection"
+            )
 
     async def _replaced_entries(
         self, t: Values, index: IndexSchema, key: bytes, removed: list[bytes], added: list[bytes]
@@ -131,6 +145,11 @@ class IndexEntries:
             raise AlreadyExists(
                 f"the rows {key_as_text(owner)} and {key_as_text(key)} of {self.name} can't have the same {fields}"
             )
+
+
+def deletion_size(keys: Collection[bytes]) -> int:
+    """The bytes that a commit needs to delete these keys."""
+    return len(b"".join(keys)) + 8 * len(keys)
 
 
 def entries_size(entries: set[bytes], key: bytes) -> int:

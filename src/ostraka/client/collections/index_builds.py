@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from ostraka.client.collections.entries import entries_size
+from ostraka.client.collections.entries import deletion_size, entries_size
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.schema import IndexSchema
@@ -31,7 +31,7 @@ async def build_step(t: RowTransaction, indexes: Indexes, declared: IndexSchema)
     if index is None:
         await indexes.store(t, declared.name, index := declared)
     progress = _progress_key(indexes, index)
-    rows, is_complete = await next_step(t, indexes.row_prefix, await t.value(progress))
+    rows, is_complete = await indexes.rows.next_step(t, await t.value(progress))
     try:
         count = await _add_entries(t, indexes, index, rows)
     except (AlreadyExists, ValueError) as error:
@@ -50,6 +50,7 @@ async def _add_entries(t: RowTransaction, indexes: Indexes, index: IndexSchema, 
     """Add the entries of the first rows, as many as fit one step. Returns the number of these rows."""
     added: list[tuple[bytes, bytes]] = []
     count = size = 0
+    ready = [other for other in (await indexes.schema(t)).indexes.values() if other.state == "ready"]
     for row in rows:
         key, data = row.key.removeprefix(indexes.row_prefix), row.value
         if lacks_field(data, index.fields):
@@ -60,6 +61,9 @@ async def _add_entries(t: RowTransaction, indexes: Indexes, index: IndexSchema, 
         size += entries_size(entries, key)
         if count and size > STEP_BYTES:
             break
+        if len(entries) > 1:
+            others = [entry for other in ready for entry in indexes.entries(other, key, data)]
+            indexes.require_deletable(key, deletion_size([*entries, *others]))
         added += [(entry, key) for entry in sorted(entries)]
         count += 1
     if index.unique:

@@ -21,7 +21,7 @@ from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_types import RowType
 from ostraka.client.collections.schema import IndexSchema, Schema, SchemaPairs, decode_schema, signature
 from ostraka.client.collections.search_fields import Unsearchable
-from ostraka.client.collections.steps import TXN_OPERATIONS, next_step
+from ostraka.client.collections.steps import TXN_OPERATIONS, RowSteps, next_step
 from ostraka.client.layers import LayerClient
 from ostraka.client.row_transaction import UNCOMMITTED, RowTransaction, read_only
 from ostraka.errors import Refused
@@ -53,6 +53,7 @@ class Indexes(IndexEntries):
         self._schema_key: Final = name.encode() + key_layouts.SCHEMA
         self._parsed: tuple[bytes | None, Schema] = None, Schema(self.key)  # The last argument and result of `schema`.
         self.declared: Final = declared
+        self.rows: Final = RowSteps(self.row_prefix)
         self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
 
     # ---- The schema --------------------------------------------------------------------------------------------------
@@ -213,8 +214,7 @@ class Indexes(IndexEntries):
             writes[self._forms_key] = b"{}"
         if await t.value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
-        in_use = [index for index in schema.indexes.values() if index.state != "dropping"]
-        return writes | await self.changed_entries(t, in_use, key, row)
+        return writes | await self.changed_entries(t, schema.in_use, key, row)
 
     async def decode(self, t: Values, key: bytes, data: bytes) -> tuple[Any, bytes]:
         """See `RowType.decode`."""

@@ -12,7 +12,6 @@ import msgspec
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
-from ostraka.client.collections.steps import next_step
 from ostraka.client.layers import LayerClient
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction, transact_rows
@@ -89,7 +88,7 @@ class Rewrite(Generic[Row]):
         if needed := self._removed.intersection(field.path[0].name if field.path else field.name for field in indexed):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix
-        pairs, is_last = await next_step(t, prefix, prefix + progress.after.encode(), count)
+        pairs, is_last = await self._indexes.rows.next_step(t, prefix + progress.after.encode(), count)
         convert = partial(self._convert, pairs, indexed, progress)
         converted = await (convert() if self._converter is None else self._converter(convert))
         schema = None

@@ -36,9 +36,14 @@ class Schema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     indexes: Mapping[str, IndexSchema] = {}
 
     @property
+    def in_use(self) -> list[IndexSchema]:
+        """The indexes that writes update."""
+        return [index for index in self.indexes.values() if index.state != "dropping"]
+
+    @property
     def indexed(self) -> list[KeyField]:
         """The fields of all indexes that are in use, with the defaults that they had when they were added."""
-        return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
+        return [field for index in self.in_use for field in index.fields]
 
 
 SchemaPairs = Mapping[bytes, KeyValue]

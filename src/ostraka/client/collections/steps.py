@@ -1,25 +1,43 @@
-"""The reads for one step of a long change, which takes many small transactions."""
+"""The steps of a long change, which takes many small transactions."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
 
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction
+from ostraka.errors import TooLarge
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
 STEP_BYTES: Final = 256 << 10  # Bytes after which such a transaction takes no further rows.
+FIRST_PAGE_ROWS: Final = 20  # Rows that are read at a time while their size is unknown.
 TXN_OPERATIONS: Final = 128  # Keys in one `Txn`: the default of --max-txn-ops.
+
+Item = TypeVar("Item")
+
+
+class RowSteps:
+    """Reads the rows for steps. A server limits a page only by its count, so this follows the size of the last rows."""
+
+    def __init__(self, prefix: bytes) -> None:
+        self._prefix: Final = prefix
+        self._page = FIRST_PAGE_ROWS
+
+    async def next_step(self, t: RowTransaction, after: bytes | None, count: int = 0) -> tuple[list[KeyValue], bool]:
+        rows, is_last = await next_step(t, self._prefix, after, count, self._page)
+        if size := sum(len(row.value) for row in rows):
+            self._page = STEP_BYTES * len(rows) // size + 1
+        return rows, is_last
 
 
 async def next_step(
-    t: RowTransaction, prefix: bytes, after: bytes | None, count: int = 0
+    t: RowTransaction, prefix: bytes, after: bytes | None, count: int = 0, page: int = STEP_ROWS
 ) -> tuple[list[KeyValue], bool]:
     """The pairs for one step of a long change, and True if it is the last step. `count`: by default `STEP_ROWS`."""
     count, size = count or STEP_ROWS, 0
     pairs: list[KeyValue] = []
-    async for pair in t.scan(prefix=prefix, after=after, page=count):
+    async for pair in t.scan(prefix=prefix, after=after, page=min(page, count)):
         if pair.key not in t.writes:
             t.pairs[pair.key] = pair  # It need not be read again.
         pairs.append(pair)
@@ -27,6 +45,18 @@ async def next_step(
         if len(pairs) == count or size >= STEP_BYTES:
             return pairs, False
     return pairs, True
+
+
+async def in_parts(commit: Callable[[Sequence[Item]], Awaitable[None]], batch: Sequence[Item]) -> None:
+    """Commit a batch, and halve it while it is too large."""
+    try:
+        return await commit(batch)
+    except TooLarge:  # The size also depends on the indexes, and on stored fields that the class lacks.
+        if len(batch) == 1:
+            raise
+    half = len(batch) // 2
+    await in_parts(commit, batch[:half])
+    await in_parts(commit, batch[half:])
 
 
 async def read_all(t: RowTransaction, keys: Sequence[bytes]) -> None:

@@ -24,6 +24,7 @@ from ostraka.client.awaited import awaited_in, cancelled_tasks, waiting_task
 from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.connections.outcomes import SIZE_ADVICE
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import RANGE, AsyncBasicKV
 from ostraka.client.lease import check_ttl
@@ -43,9 +44,11 @@ from ostraka.errors import (
     OutcomeUnknown,
     Refused,
     SelfConflict,
+    TooLarge,
 )
 
 RESERVE: Final = "/ostraka.v1.Transactions/Reserve"
+MANY_DELETIONS: Final = 1000  # Deleted keys from which the advice for a too large commit is to delete in parts.
 MAX_OWN_CONFLICTS: Final = 4  # Maximum executions that each conflict with another write of their own.
 RESERVE_AFTER: Final = 4  # Conflicts after which a reservation in a sharded keyspace also locks its keys.
 MAX_HOT_KEYS: Final = 1024  # A client that knows more hot keys forgets them all.
@@ -363,6 +366,14 @@ class AsyncTransaction(TransactionView):
         except Refused as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 raise error.__cause__ from None  # This call was refused, but an earlier one may have been executed.
+            deletions = sum(write.delete for write in request.writes)
+            if isinstance(error, TooLarge) and deletions >= max(MANY_DELETIONS, len(request.writes) // 2):
+                cause = str(error).removesuffix(f": {SIZE_ADVICE}")
+                raise TooLarge(
+                    f"{cause}: the transaction deletes {deletions} keys, and wrote nothing. Mark their parent row as "
+                    "deleted, then delete them in parts outside of the transaction, as with "
+                    "items.where(owner=…).delete(), and the parent last"
+                ) from None
             raise
 
 

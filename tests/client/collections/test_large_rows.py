@@ -30,6 +30,12 @@ class Folder:
     groups: list[Group] = field(default_factory=list)
 
 
+@dataclass
+class User:
+    name: str
+    is_deleted: bool = False
+
+
 NAMES = [f"{number:03}" for number in range(220)]
 LARGE = Folder(1, "x" * 1900, NAMES, [Group(NAMES)])  # Its entries take 420 KiB in each index.
 
@@ -135,6 +141,21 @@ def test_such_a_row_does_not_block_a_drop_without_puts(client, folders, monkeypa
     monkeypatch.setattr(drop, "MAX_DELETED_KEYS", 8)
     folders.drop()
     assert client.get_prefix("orders").count == 0
+
+
+def test_the_advice_for_a_parent_with_many_rows_works(cluster):
+    client = client_of(cluster, "default")
+    folders, owner = folders_of(client, ["owner"]), "x" * 1900
+    users = client.collection("users", User, key="name")
+    users.put(User(owner))
+    folders.put_many([Folder(-1), *(Folder(number, owner) for number in range(850))])
+    with pytest.raises(TooLarge, match=r"deletes 1701 keys, .* Mark their") as raised, client.transaction() as t:
+        folders.within(t).where(owner=owner).delete()
+        users.within(t).delete(owner)
+    assert "raise the limit" not in str(raised.value)
+    users.update(owner, is_deleted=True)
+    assert folders.where(owner=owner).delete() == 850 and users.delete(owner)
+    assert list(folders.scan()) == [Folder(-1)]
 
 
 @pytest.mark.parametrize("change", ["build", "rewrite", "drop"])

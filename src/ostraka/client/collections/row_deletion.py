@@ -32,7 +32,7 @@ async def delete_in_steps(client: LayerClient, indexes: Indexes, key: bytes, row
         return is_unchanged
 
     schema = await indexes.schema(read_only(client))
-    effect = f"the row {key_as_text(key)} of {indexes.name} has lost items of its lists, so delete it again"
+    effect = f"the row {key_as_text(key)} of {indexes.name} has lost items of its lists: delete it again"
     with ExitStack() as errors:
         parts = 2  # The step removes one of so many parts of the longest list. 1: it deletes the row.
         while True:

@@ -10,6 +10,7 @@ import pytest
 from ostraka.client import AsyncClient, unique
 from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
+from ostraka.client.row_transaction import rows_in
 from ostraka.errors import AlreadyExists, OutcomeUnknown, PermissionDenied, Refused
 from tests.costs.one_member import simulate
 from tests.costs.requests import Data
@@ -79,7 +80,7 @@ async def check_indexes(client):
     """The stored entries are just those that the rows need."""
     users = client.collection("users", User, key="id", values="exact")
     async with client.transaction() as t:
-        indexes = (await users._indexes.schema(t)).indexes.values()
+        indexes = (await users._indexes.schema(rows_in(t))).indexes.values()
     prefix, needed = users._indexes.row_prefix, {}
     for row in (await client.get_prefix(prefix)).kvs:
         key = row.key.removeprefix(prefix)

@@ -37,6 +37,8 @@ OstrakaError
 │   ├── WrongIdentity    the data belongs to another cluster, member or disk
 │   └── DirectoryInUse   another process uses the data directory
 └── ConfigurationError   a flag, a variable or a file is wrong
+
+A wrong argument raises Python's TypeError or ValueError. `InvalidCursor` is such a ValueError.
 """
 
 
@@ -284,3 +286,7 @@ class DirectoryInUse(StorageError):
 
 class ConfigurationError(OstrakaError):
     """A flag, a variable or a configuration file is wrong. The message names it, and the next step."""
+
+
+class InvalidCursor(ValueError):
+    """The cursor of a page is cut, altered, or from another selection. Nothing was read: begin without a cursor."""

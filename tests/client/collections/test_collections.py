@@ -140,7 +140,8 @@ def test_ranges_and_pages(client):
                 pages.append(read(cursor=pages[-1].cursor))
             assert ids(orders.scan(reverse=reverse, **selection)) == sorted(expected, reverse=reverse)
             assert [row.id for page in pages for row in page.items] == sorted(expected, reverse=reverse)
-    assert ids(orders.page(1, cursor="00", start=4).items) == [4], "no cursor leads out of the selection"
+    early = orders.page(1).cursor
+    assert ids(orders.page(1, cursor=early, start=4).items) == [4], "no cursor leads out of the selection"
 
 
 def test_a_program_updates_an_index_that_it_does_not_know(client):

@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 from ostraka.client import AsyncClient, after, at_least, at_most, before, between, one_of, unique
-from ostraka.client.collections import lookup
+from ostraka.client.collections import lookup, scanning, sorting
 from ostraka.client.collections.indexes import Indexes
 from ostraka.errors import Conflict, PartlyDeleted, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
@@ -173,7 +173,7 @@ def test_a_row_is_not_read_again_for_each_value_of_its_list(client, monkeypatch)
     with counted_requests(client) as requests, counted_entries as entries:
         assert ids(tagged) == [0, 1, 2]
     assert entries.call_count == 3 and len(requests) <= 9 + 2  # The later pages of entries need no rows.
-    monkeypatch.setattr(lookup, "MAX_REMEMBERED_ROWS", 1)
+    monkeypatch.setattr(scanning, "MAX_REMEMBERED_ROWS", 1)
     assert ids(tagged) == ids(paged(tagged, 1)) == [0, 1, 2]
 
 
@@ -209,7 +209,7 @@ def test_slips_raise_the_same_errors_with_and_without_an_index(orders):
         (lambda: orders.where().order_by("tags"), ValueError, "several values of tags"),
         (lambda: orders.where().order_by(("at", "id")), TypeError, "each name as its own argument"),
         (lambda: orders.where({}).delete(), ValueError, "nothing was deleted"),
-        (lambda: orders.where().page(0), ValueError, "at least 1"),
+        (lambda: orders.where().page(-1), ValueError, "at least 0"),
         (lambda: orders.where().page(1, offset=-1), ValueError, "at least 0"),
         (orders.where(state="paid", at=before(naive)).count, ValueError, "its bound has none"),
         (orders.where(state="paid", at=before(naive)).delete, ValueError, "its bound has none"),
@@ -439,7 +439,7 @@ def test_a_failing_function_deletes_nothing(orders):
 
 @in_one_keyspace
 def test_too_many_rows_are_sorted_only_for_pages(client, monkeypatch):
-    monkeypatch.setattr(lookup, "MAX_SORTED_ROWS", 3)
+    monkeypatch.setattr(sorting, "MAX_SORTED_ROWS", 3)
     orders = orders_of(client)
     by_note = orders.where(state="paid").order_by("note")
     for selection in (by_note, by_note.where(bool)):

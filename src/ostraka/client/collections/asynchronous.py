@@ -19,16 +19,19 @@ from uuid import UUID
 from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkWrite
 from ostraka.client.collections.constraints import require_enforced
+from ostraka.client.collections.decoding import Projection
 from ostraka.client.collections.drop import drop
 from ostraka.client.collections.entries import Changes
+from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.following import AsyncFollower
 from ostraka.client.collections.guarded_writes import GuardedWrites
 from ostraka.client.collections.index_builds import begin_drop, build_step, drop_step
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
-from ostraka.client.collections.lookup import Lookup, Wrap
+from ostraka.client.collections.keywords import RangeKeywords
+from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.many_keys import key_list, read_rows
-from ostraka.client.collections.planner import Planner, Query, RangeKeywords
+from ostraka.client.collections.planner import Plan, Planner, Query
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Converter, Rewrite
@@ -483,6 +486,7 @@ class AsyncSelection(Generic[Row]):
     def __init__(self, rows: AsyncCollection[Row], query: Query) -> None:
         self._rows: Final = rows
         self._query: Final = query
+        self._plan: Plan | None = None  # It is kept, since the work for a `one_of` would be repeated for each page.
 
     def __bool__(self) -> NoReturn:
         raise TypeError("a selection has no truth value, since it reads nothing yet: test first() or count()")
@@ -504,6 +508,18 @@ class AsyncSelection(Generic[Row]):
         async for rows in self._lookup().batches():
             for row in rows:
                 yield row
+
+    def values(self, *fields: str) -> AsyncIterator[tuple[Any, ...]]:
+        """A tuple with these fields for each row: `values("owner", "amount")`. It is faster than building the rows.
+
+        Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
+        """
+        return _items_of(self._values(fields))
+
+    def _values(self, fields: Sequence[str], wrap: Wrap | None = None) -> AsyncIterator[list[tuple[Any, ...]]]:
+        projection = Projection(self._rows._type, fields)
+        wanted = projection.indexable if self._rows._transaction is None else ()
+        return Lookup(self._rows, self._rows._planner.plan(self._query, wanted=wanted), wrap).values(projection)
 
     @_awaited_selection_read
     async def count(self) -> int:
@@ -539,8 +555,16 @@ class AsyncSelection(Generic[Row]):
         return BulkDelete(self._rows, self._lookup(wrap, is_ordered=False))
 
     def _lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:
-        query = self._query if is_ordered else Query(self._query.tests, self._query.functions)
-        return Lookup(self._rows, self._rows._planner.plan(query), wrap)
+        if not is_ordered:
+            return Lookup(self._rows, self._rows._planner.plan(Query(self._query.tests, self._query.functions)), wrap)
+        self._plan = self._plan or self._rows._planner.plan(self._query)
+        return Lookup(self._rows, self._plan, wrap)
+
+
+async def _items_of(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
+    async for batch in batches:
+        for item in batch:
+            yield item
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overloa
 from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, RowKey
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
 from ostraka.client.collections.bulk import BulkWrite
-from ostraka.client.collections.lookup import Wrap
+from ostraka.client.collections.filtering import Wrap
+from ostraka.client.collections.keywords import RangeKeywords
 from ostraka.client.collections.many_keys import key_list
-from ostraka.client.collections.planner import RangeKeywords
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking, unwrap
@@ -118,6 +118,14 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
         run, wrap = self._runner()
         return _rows_of(self._wrapped._lookup(wrap).batches(), self._thread, run)
+
+    def values(self, *fields: str) -> Iterator[tuple[Any, ...]]:
+        """A tuple with these fields for each row: `values("owner", "amount")`. It is faster than building the rows.
+
+        Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
+        """
+        run, wrap = self._runner()
+        return _rows_of(self._wrapped._values(fields, wrap), self._thread, run)
 
     def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""

@@ -14,14 +14,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple
 
 from ostraka.client.collections.indexes import Indexes
-from ostraka.client.collections.keys import key_as_text, lacks_field
-from ostraka.client.collections.lookup import Found, Lookup
-from ostraka.client.collections.ranges import KeywordRanges, PairScan
+from ostraka.client.collections.keys import key_as_text
+from ostraka.client.collections.lookup import Lookup
+from ostraka.client.collections.ranges import PairScan
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
-from ostraka.client.collections.schema import IndexSchema
+from ostraka.client.collections.scanning import Found
 from ostraka.client.collections.steps import STEP_BYTES, in_parts
-from ostraka.client.collections.zones import ZoneMismatch, require_same_kind
+from ostraka.client.collections.zones import ZoneMismatch
 from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
 
@@ -144,6 +144,7 @@ class BulkDelete(_Bulk, Generic[Row]):
         super().__init__(collection._indexes, collection._change, commits=collection._transaction is None)
         self._collection: Final = collection
         self._lookup: Final = lookup
+        self._filter: Final = lookup.filter
         self._plan: Final = lookup.plan
         self._chosen: Final[list[tuple[bytes, bytes]]] = []  # The encoded key and the JSON of each row in a commit.
         self._has_warned = False
@@ -153,19 +154,19 @@ class BulkDelete(_Bulk, Generic[Row]):
         while True:
             before = self.done
             try:
-                return await self._delete_scanned(await self._lookup.open_checked(None, BATCH_READS))
+                return await self._delete_scanned(await self._lookup.scanner.open_checked(None, BATCH_READS))
             except SnapshotCompacted:  # A new scan finds only the rows that are left.
                 if not self._commits or self.done == before:
                     raise
 
     async def _delete_scanned(self, scan: PairScan) -> None:
         while pairs := await scan.take(BATCH_READS):
-            if found := await self._lookup.doomed(pairs):
+            if found := await self._filter.candidates(pairs):
                 await in_parts(self._delete, found)
 
     async def _delete(self, found: Sequence[Found]) -> None:
         self._taken = self.done + len(found)
-        rows = [(key.removeprefix(self._indexes.row_prefix), None) for _, key, _ in found]
+        rows = [(row.key.removeprefix(self._indexes.row_prefix), None) for row in found]
         try:
             self.done += await self._commit(found, rows)
         except (NotExecuted, ValueError):
@@ -186,21 +187,18 @@ class BulkDelete(_Bulk, Generic[Row]):
 
     async def _write(self, found: Sequence[Found], t: RowTransaction) -> int:
         schema = await self._indexes.checked_schema(t)
-        index = self._plan.index and schema.indexes.get(self._plan.index.name, self._plan.index)
-        if index is not None:
+        if self._plan.index is not None:
             await self._remove_stale_entries(t, found)
         reader = self._collection._reader_in(t)
         deleted = 0
-        for _, key, scanned in found:
+        for scanned in found:
+            key = scanned.key
             if (row := await t.value(key)) is None:
                 continue
-            if self._plan.query is None:
-                is_selected = await self._is_in_ranges(t, index, key, row)
-            else:
-                is_selected = await self._lookup.passes(reader, t, key, row, self._plan.query.tests, is_deletion=True)
-            if is_selected and self._plan.functions and row != scanned:
+            is_selected = await self._filter.is_selected(reader, t, key, row, is_deletion=True)
+            if is_selected and self._plan.query.functions and row != scanned.data:
                 # A function may use the program's transaction, which is locked here. So a changed row stays in it.
-                is_selected = self._commits and all(await self._lookup.accepts([(await reader.row(key, row))[0]]))
+                is_selected = self._commits and all(await self._filter.accepts([(await reader.row(key, row))[0]]))
             if is_selected:
                 self._chosen.append((key.removeprefix(self._indexes.row_prefix), row))
                 await self._indexes.write_row(t, key.removeprefix(self._indexes.row_prefix), None, schema)
@@ -209,7 +207,7 @@ class BulkDelete(_Bulk, Generic[Row]):
 
     async def _remove_stale_entries(self, t: RowTransaction, found: Sequence[Found]) -> None:
         """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""
-        without_row = [(entry, key) for entry, key, _ in found if await t.value(key) is None]
+        without_row = [(row.position, row.key) for row in found if await t.value(row.key) is None]
         await t.load([entry for entry, _ in without_row])
         for entry, key in without_row:
             # Usually the entry was deleted with its row after the scan. A unique one may belong to another row now.
@@ -222,30 +220,6 @@ class BulkDelete(_Bulk, Generic[Row]):
                         self._indexes.name,
                     )
 
-    async def _is_in_ranges(self, t: RowTransaction, index: IndexSchema | None, key: bytes, row: bytes) -> bool:
-        """True if a row belongs to the range that the keywords name. It need not fit the class."""
-        if index is None:
-            return self._is_certain(key, row)
-        if lacks_field(row, index.fields):  # The class may compute another value than the default of the index.
-            compared = self._plan.ranges.fields[: self._plan.ranges.compared_count]
-            needed = [field.stored for field in compared if field.may_lack_value]
-            if lacks_field(row, needed) and not self._collection._reader.fits(key, row):
-                return False
-            row = await self._indexes.complete_row(t, key) or row
-        try:
-            entries = self._indexes.entries(index, key.removeprefix(self._indexes.row_prefix), row)
-        except ValueError:  # A plain put has replaced the row, and left its entry.
-            return False
-        return any(entry in self._plan.ranges and self._is_certain(entry, row) for entry in entries)
-
-    def _is_certain(self, key: bytes, row: bytes) -> bool:
-        """False if a row, or its entry, lies in the ranges only because of the encoding. Raises ZoneMismatch."""
-        ranges = self._plan.ranges
-        assert isinstance(ranges, KeywordRanges)
-        for bound in ranges.time_bounds:  # `ZoneCheck` has seen only two rows, and a deletion is final.
-            require_same_kind(bound, row)
-        return ranges.has_kinds_of_bounds(key)
-
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
-        return f"{'delete_many' if self._plan.query is None else 'delete'} has deleted {done} rows, and {rest}"
+        return f"{'delete_many' if self._plan.query.source else 'delete'} has deleted {done} rows, and {rest}"

@@ -1,4 +1,4 @@
-"""The conditions of `where`, and their meaning for one field.
+"""The conditions of a selection, and their meaning for the values of a row.
 
 A condition compares values as keys have them. So a range of an index and a filter of rows agree by construction.
 
@@ -7,17 +7,21 @@ Evidence: tests/client/collections/test_where.py.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import product
 from typing import Any, Final, NamedTuple, NoReturn
 
-from ostraka.client.collections.keys import NULL, _encode, encode_key, has_zone, in_order, json_type
-from ostraka.client.collections.ranges import spellings
+from ostraka.client.collections.keys import NULL, TIME, _encode, encode_key, has_zone, in_order, json_type
+from ostraka.client.collections.ranges import UNLIMITED, Interval, is_within, spellings
 from ostraka.client.collections.search_fields import SearchField
-from ostraka.client.collections.zones import require_zone
+from ostraka.client.collections.zones import TimeBound, require_zone
 from ostraka.client.operations import prefix_end
 
 _NO_KEY_VALUE: Final = b"z#"  # Stands for a value that no key can have, such as a dict. It sorts last.
 _NUMBERS: Final = (b"m", b"q")  # The range of all encoded numbers.
+
+RowValues = Mapping[SearchField, Sequence[Any]]
+"""The JSON values that a row has in some fields. Bytes stand for a value that is encoded already."""
 
 
 class _Bound(NamedTuple):
@@ -101,8 +105,24 @@ class FieldTest(NamedTuple):
         is_text = self.field.number_of or self.low.startswith(b"s")
         return not is_text or len(self.field._classes) == 1
 
-    def holds(self, values: Sequence[Any], is_deletion: bool = False) -> bool:
-        """True if one of these JSON values fulfills it. Raises ZoneMismatch."""
+    @property
+    def fields(self) -> tuple[SearchField, ...]:
+        return (self.field,)
+
+    @property
+    def edges(self) -> tuple[Sequence[bytes], ...]:
+        return (self.low,), (self.high,)
+
+    @property
+    def times(self) -> list[TimeBound]:
+        return [TimeBound(self.field, zoned, TIME) for zoned in self.zones]
+
+    def intervals(self, unstored_defaults: Collection[SearchField] = ()) -> list[Interval]:
+        return [(self.low, self.high)]
+
+    def holds(self, row: RowValues, is_deletion: bool = False) -> bool:
+        """True if one of the row's values fulfills it. Raises ZoneMismatch."""
+        values = row[self.field]
         for zoned in self.zones:
             require_zone(self.field, zoned, values)
         # A deletion is final, so it also spares a value of another kind in a row that does not fit the class.
@@ -127,6 +147,70 @@ class FieldTest(NamedTuple):
         if low >= high:
             return FieldTest(self.field, frozenset())
         return FieldTest(self.field, None, low, high, self.kinds | other.kinds, self.zones | other.zones)
+
+
+class Span:
+    """A condition for several fields: as a tuple, their values are from `start` on, and before `end`.
+
+    Both have the JSON values of the first fields. `end` may be None. Raises ValueError.
+    """
+
+    def __init__(self, fields: Sequence[SearchField], start: Sequence[Any], end: Sequence[Any] | None) -> None:
+        self.fields: Final = fields[: max(len(start), len(end or ()))]
+        self._has_end: Final = end is not None
+        self.edges: Final[list[Sequence[bytes]]] = []  # The encoded values of `start`, and those of `end`.
+        self.times: Final[list[TimeBound]] = []
+        for forms in (start, end or ()):
+            edge: list[bytes] = []
+            for field, form in zip(fields, forms, strict=False):
+                if field.stored.kind == "time" and (zoned := has_zone(form)) is not None:
+                    self.times.append(TimeBound(field, zoned, b"".join(edge) + TIME))
+                edge.append(encode_key([field.stored], [form]))
+            self.edges.append(edge)
+        self._edge_ranks: Final = [[*map(_rank, fields, edge)] for edge in self.edges]
+        self._intervals: Final = self.intervals()
+
+    def intervals(self, unstored_defaults: Collection[SearchField] = ()) -> list[Interval]:
+        """The selected ranks, in order. In these fields, null stands for the default."""
+        starts, ends = self._edge_ranks
+        low = first = b"".join(starts)
+        high = b"".join(ends) if self._has_end else UNLIMITED
+        intervals = []
+        # None sorts first, but is not "before" a value. As in SQL, rows are left out where it would decide that.
+        for count, (field, end) in enumerate(zip(self.fields, ends, strict=False)):
+            nulls = b"".join(ends[:count]) + NULL
+            is_default_before = field in unstored_defaults and sort_key(field, field.stored.default) < end
+            if field.null_means_none and not is_default_before and end != NULL and not first.startswith(nulls):
+                if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
+                    intervals.append((low, min(nulls, high)))
+                low = max(low, prefix_end(nulls))
+        intervals.append((low, high))
+        return [(one, other) for one, other in intervals if one < other]
+
+    def holds(self, row: RowValues, is_deletion: bool = False) -> bool:
+        """As for a `FieldTest`."""
+        for time in self.times if is_deletion else ():
+            require_zone(time.field, time.has_zone, row[time.field])
+        for values in product(*[row[field] for field in self.fields]):
+            encoded = [*map(_encoded, self.fields, values)]
+            ranks = [*map(_rank, self.fields, encoded)]
+            if is_within(b"".join(ranks), self._intervals) and (not is_deletion or self._has_kinds(encoded, ranks)):
+                return True
+        return False
+
+    def _has_kinds(self, encoded: Sequence[bytes], ranks: Sequence[bytes]) -> bool:
+        """False if a bound is compared with a value of another kind, such as a date with a number.
+
+        The encoding gives them an order, but it has no meaning.
+        """
+        for edge, edge_ranks in zip(self.edges, self._edge_ranks, strict=True):
+            for position, bound in enumerate(edge):
+                kind_of = self.fields[position].kind_of_value
+                if kind_of(encoded[position]) != kind_of(bound):
+                    return False
+                if ranks[position] != edge_ranks[position]:
+                    break  # This field decides, so the later ones are not compared.
+        return True
 
 
 def field_test(field: SearchField, condition: Any) -> FieldTest:
@@ -195,6 +279,8 @@ def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> Fiel
 
 
 def _encoded(field: SearchField, value: Any) -> bytes:
+    if type(value) is bytes:
+        return value
     try:
         return f"{_encode(field.stored.kind, value)}#".encode()  # Unlike a key, it may have any length.
     except (ArithmeticError, ValueError):

@@ -7,25 +7,20 @@ Evidence: tests/client/collections/test_where.py. Reasons: docs/decisions/0097-s
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, TypedDict
+from itertools import product
+from typing import Any, Final, NamedTuple
+from zlib import crc32
 
-from ostraka.client.collections.conditions import FieldTest, field_test
+from ostraka.client.collections.conditions import FieldTest, Span, field_test
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import NULL
-from ostraka.client.collections.ranges import KeywordRanges, Ranges, ValueRanges
+from ostraka.client.collections.keywords import RangeKeywords, conditions_of, refuse_unnamed_fields
+from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.row_types import Names, RowType
 from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.search_fields import SearchField
-from ostraka.client.collections.slips import (
-    refuse_idle_bounds,
-    refuse_unfit_bounds,
-    refuse_unnamed_fields,
-    refuse_wide_deletion,
-)
 
 MAX_RANGES: Final = 1000  # A further `one_of` is filtered if it would multiply the ranges beyond this number.
 
@@ -37,6 +32,13 @@ class Query(NamedTuple):
     functions: tuple[Callable[[Any], object], ...] = ()
     order: tuple[SearchField, ...] | None = None  # It ends with the fields of the key. None: any order.
     reverse: bool = False
+    source: _Source | None = None  # The index or key that the keywords of a range name. None: the planner chooses.
+    span: Span | None = None  # Their `start` and `end`, for the fields after those of the tests.
+
+    @property
+    def conditions(self) -> tuple[FieldTest | Span, ...]:
+        """All that a selected row fulfills, except for the functions."""
+        return (*self.tests, self.span) if self.span else self.tests
 
     def where(self, row_type: RowType[Any], conditions: Iterable[Any]) -> Query:
         """This query with further conditions: functions, or mappings from fields. Raises TypeError or ValueError."""
@@ -82,54 +84,44 @@ def _add(tests: list[FieldTest], new: FieldTest) -> None:
 class Plan:
     """The way to read a selection."""
 
+    query: Query
     index: IndexSchema | None  # None: the ranges have the rows themselves.
     ranges: Ranges
-    reverse: bool
-    repeats_rows: bool  # The ranges may have several entries of one row.
-    query: Query | None = None  # None: the ranges were given as keywords.
+    repeats_rows: bool = False  # The ranges may have several entries of one row.
     filters: Sequence[FieldTest] = ()  # The tests that the ranges don't decide.
-    functions: Sequence[Callable[[Any], object]] = ()
-    sorted_by: Sequence[SearchField] = ()  # Empty: the ranges have the order.
+    sorted_by: Sequence[SearchField] = ()  # The order, if the client must sort all rows.
+    merged_by: Sequence[SearchField] = ()  # The order, if each range has it, but not their sequence.
+    _identity: int | None = None
 
     @property
     def is_filtered(self) -> bool:
         """True if only its row tells whether a key in the ranges is selected."""
-        return bool(self.filters or self.functions or self.repeats_rows)
+        return bool(self.filters or self.query.functions or self.repeats_rows)
 
-    def cursor_at(self, position: bytes) -> str:
-        return self._cursor_tag() + position.hex()
-
-    def position_of(self, cursor: str) -> bytes:
-        """The reverse of `cursor_at`. Raises ValueError."""
-        tag = self._cursor_tag()
-        with suppress(ValueError):
-            if isinstance(cursor, str) and cursor.startswith(tag):
-                return bytes.fromhex(cursor.removeprefix(tag))
-        raise ValueError(
-            f"{cursor!r:.80} is not the cursor of a page with these conditions, this order and these indexes: "
-            "begin again without a cursor"
-        )
-
-    def _cursor_tag(self) -> str:
+    @property
+    def identity(self) -> int:
         """A checksum of all that gives a position its meaning. Bounds may move, as with `before(now)`."""
-        if self.query is None:
-            return ""
-        tests = sorted((test.field.name, sorted(test.values or ())) for test in self.query.tests)
-        order = [field.name for field in self.sorted_by]
-        return f"{zlib.crc32(repr((self.ranges.base, tests, len(self.functions), order, self.reverse)).encode()):08x}-"
+        if self._identity is None:
+            query = self.query
+            tests = sorted((test.field.name, sorted(test.values or ())) for test in query.tests)
+            orders = [[field.name for field in order] for order in (self.sorted_by, self.merged_by)]
+            meaning = (self.ranges.base, tests, len(query.functions), orders, query.reverse, query.source is None)
+            self._identity = crc32(repr(meaning).encode())
+        return self._identity
 
     def explain(self) -> str:
-        assert isinstance(self.ranges, ValueRanges)
-        if self.ranges.is_empty:
+        if not self.ranges.intervals:
             return "reads no rows, since no value fulfills the conditions"
         names = [field.name for field in self.ranges.fields]
         source = f"the {'key' if self.index is None else 'index'} ({', '.join(names)})"
         compared = ", ".join(names[: self.ranges.compared_count])
         steps = [f"looks up {compared} in {source}" if compared else f"reads all rows in the order of {source}"]
-        if filtered := [test.field.name for test in self.filters] + ["a function"] * len(self.functions):
+        if filtered := [test.field.name for test in self.filters] + ["a function"] * len(self.query.functions):
             steps.append(f"filters by {', '.join(filtered)}")
         if self.sorted_by:
             steps.append(f"sorts by {', '.join(field.name for field in self.sorted_by)}")
+        if self.merged_by:
+            steps.append(f"merges by {', '.join(field.name for field in self.merged_by)}")
         return "; ".join(steps)
 
 
@@ -149,22 +141,8 @@ class _Path:
     fields: Sequence[SearchField]
     equal: list[FieldTest]  # The tests of its first fields.
     bounded: FieldTest | None  # That of the next field.
-    has_order: bool
-
-
-class RangeKeywords(TypedDict, total=False):
-    """A range of rows. The values are those of the first fields of the key, or of `index`."""
-
-    index: Names
-    """Use the order of the index that begins with these fields."""
-    prefix: Any
-    """Only rows with exactly these values."""
-    start: Any
-    """Only rows from these values on. With a prefix, repeat its values: `prefix=7, start=(7, monday)`."""
-    end: Any
-    """Only rows before these values, which begin like those of `start`. None is not before any value."""
-    reverse: bool
-    """Begin with the last row."""
+    has_order: bool = True
+    needs_merge: bool = False  # Only each of its ranges has the order.
 
 
 class Planner:
@@ -185,30 +163,49 @@ class Planner:
 
     # ---- Conditions --------------------------------------------------------------------------------------------------
 
-    def plan(self, query: Query, avoids_sort: bool = False) -> Plan:
-        """The best plan. `avoids_sort`: an index that has the order is better than any other."""
-        if any(test.values == frozenset() for test in query.tests):
-            return Plan(None, ValueRanges(self._base_of(None), self._key, []), query.reverse, False, query)
-        best = self._best_path(query, avoids_sort)
-        prefixes: list[tuple[bytes, ...]] = [()]
-        for test in best.equal:
-            prefixes = [(*prefix, value) for prefix in prefixes for value in sorted(test.values or ())]
-        ranges = ValueRanges(self._base_of(best.index), best.fields, prefixes, best.bounded, query.order is not None)
+    def plan(self, query: Query, avoids_sort: bool = False, wanted: Sequence[str] = ()) -> Plan:
+        """The best plan. `avoids_sort`: an index that has the order is better than any other.
+
+        `wanted`: the fields that the caller needs, if an index can give them in place of the rows.
+        """
+        if frozenset() in [test.values for test in query.tests]:
+            return Plan(query, None, Ranges(self._base_of(None), self._key, []))
+        best = self._best_path(query, avoids_sort, wanted)
+        prefixes = [*product(*[sorted(test.values or ()) for test in best.equal])]
+        bound = query.span or best.bounded
+        ranges = Ranges(self._base_of(best.index), best.fields, prefixes, bound, query.order is not None)
         decided = [test for test in (*best.equal, best.bounded) if test is not None and test.is_exact]
         filters = [test for test in query.tests if test not in decided]
         repeats_rows = any(field.is_multi for field in _varying(best.fields, best.equal))
-        sorted_by = () if best.has_order else self._deciding(query.order or (), query)
-        return Plan(best.index, ranges, query.reverse, repeats_rows, query, filters, query.functions, sorted_by)
+        plan = Plan(query, best.index, ranges, repeats_rows, filters)
+        if not best.has_order:
+            plan.sorted_by = self._deciding(query.order or (), query)
+        elif best.needs_merge:
+            plan.merged_by = self._deciding(query.order or (), query)
+        return plan
 
-    def _best_path(self, query: Query, avoids_sort: bool) -> _Path:
+    def _best_path(self, query: Query, avoids_sort: bool, wanted: Sequence[str]) -> _Path:
         tests = {test.field.name: test for test in reversed(query.tests)}
+        if query.source is not None:
+            return _Path(query.source.declared, query.source.fields, [*query.tests], None)
         # A row with an empty list has no entry. Only a condition on that list makes sure that it is not selected.
         usable = [source for source in self._sources if source.list_field is None or source.list_field in tests]
         narrowed = [] if avoids_sort else [source for source in usable if source.fields[0].name in tests]
         paths = [self._path(source.declared, source.fields, tests, query) for source in narrowed or usable]
         if len(paths) == 1:
             return paths[0]
-        return max(paths, key=lambda path: (avoids_sort and path.has_order, _merit(path, query)))
+
+        def merit(path: _Path) -> tuple[bool, tuple[int, ...]]:
+            return avoids_sort and path.has_order, _merit(path, query, self._covers(path, query, wanted))
+
+        return max(paths, key=merit)
+
+    def _covers(self, path: _Path, query: Query, wanted: Sequence[str]) -> bool:
+        """True if the entries of an index decide all conditions, and have the wanted fields."""
+        if not wanted or path.index is None or query.functions or any(field.number_of for field in path.fields):
+            return False
+        decides = len(path.equal) + (path.bounded is not None) == len(query.tests)
+        return decides and {field.name for field in (*path.fields, *self._key)}.issuperset(wanted)
 
     def _path(
         self, index: IndexSchema | None, fields: Sequence[SearchField], tests: Mapping[str, FieldTest], query: Query
@@ -226,15 +223,21 @@ class Planner:
                 break
             ranges *= len(test.values)
             equal.append(test)
-        return _Path(index, fields, equal, bounded, self._has_order(fields, equal, query))
+        rest = fields[len(equal) :]
+        if self._has_order(_varying(fields, equal), rest, query):
+            return _Path(index, fields, equal, bounded)
+        # A merge compares stored keys, so it can't use ranks.
+        can_merge = not any(field.number_of for field in rest) and self._has_order(rest, rest, query)
+        return _Path(index, fields, equal, bounded, has_order=can_merge, needs_merge=can_merge)
 
-    def _has_order(self, fields: Sequence[SearchField], equal: Sequence[FieldTest], query: Query) -> bool:
+    def _has_order(self, varying: Sequence[SearchField], rest: Sequence[SearchField], query: Query) -> bool:
+        """True if entries that differ in these fields have the query's order. `rest`: those without given values."""
         if query.order is None:
             return True
-        given = [*_varying(fields, equal), *self._key]
+        given = [*varying, *self._key]
         names = [field.name for field in self._deciding(given, query)]
         # The client sorts keys by their ranks only in the index's own fields, and only after those with given values.
-        ranked = [field.name for field in fields[len(equal) :]]
+        ranked = [field.name for field in rest]
         if any(field.number_of and field.name in names and field.name not in ranked for field in given):
             return False
         return names == [field.name for field in self._deciding(query.order, query)]
@@ -258,25 +261,11 @@ class Planner:
                 f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}: "
                 f"to select by a field, begin with where({min(unknown)}=…)"
             )
-        index, fields, list_field = self._source_for(keywords["index"]) if "index" in keywords else self._sources[-1]
-        prefix, start, end = keywords.get("prefix", ()), keywords.get("start"), keywords.get("end")
-        try:
-            ranges = KeywordRanges(self._base_of(index), fields, prefix, start, end)
-        except ValueError as error:
-            refuse_unfit_bounds(keywords, fields, error)
-            raise
+        source = self._source_for(keywords["index"]) if "index" in keywords else self._sources[-1]
+        tests, span = conditions_of(keywords, source.fields, deletes)
         if deletes:
-            refuse_wide_deletion(keywords, fields, ranges)
-            refuse_unnamed_fields(keywords, fields, [source.fields[0].name for source in self._sources[:-1]])
-        else:
-            refuse_idle_bounds(keywords, fields, ranges)
-        filters = []
-        for field, value in zip(fields, prefix if isinstance(prefix, tuple) else (prefix,), strict=False):
-            field.refuse_day(value)
-            if value is None and field.may_lack_value:
-                filters.append(field_test(field, None))
-        repeats_rows = list_field is not None and any(field.is_multi for field in fields[ranges.fixed_count :])
-        return Plan(index, ranges, keywords.get("reverse", False), repeats_rows, filters=filters)
+            refuse_unnamed_fields(keywords, source.fields, [index.fields[0].name for index in self._sources[:-1]])
+        return self.plan(Query(tests, reverse=keywords.get("reverse", False), source=source, span=span))
 
     def _source_for(self, names: Names) -> _Source:
         """The index or the key that begins with these fields. They must include its list: see `_best_path`."""
@@ -300,7 +289,7 @@ def _varying(fields: Sequence[SearchField], equal: Sequence[FieldTest]) -> list[
     return [test.field for test in equal if not _has_one_value(test)] + [*fields[len(equal) :]]
 
 
-def _merit(path: _Path, query: Query) -> tuple[int, ...]:
+def _merit(path: _Path, query: Query, covers: bool) -> tuple[int, ...]:
     """The greatest is the best. Among equals, the first declared index wins, and the key is last."""
     is_unique = path.index is None or (path.index.unique and all(NULL not in (t.values or ()) for t in path.equal))
     is_narrowed = bool(path.equal or path.bounded)
@@ -309,6 +298,8 @@ def _merit(path: _Path, query: Query) -> tuple[int, ...]:
         len(path.equal),
         path.bounded is not None,
         path.has_order,
+        not path.needs_merge,
+        covers,
         path.index is None and not is_narrowed,  # An index would only add requests.
         path.equal == list(query.tests[: len(path.equal)]),  # `find` prefers the order of its keywords.
     )

@@ -9,12 +9,12 @@ Evidence: tests/client/collections/test_purge_slips.py.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from ostraka.client.collections.keys import field_values, has_zone
-from ostraka.client.collections.ranges import Ranges, TimeBound
+from ostraka.client.collections.ranges import Ranges
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.layers import LayerClient
 from ostraka.client.results import Order
@@ -24,17 +24,16 @@ class ZoneMismatch(ValueError):
     """Only one of a bound and a row's time has a zone."""
 
 
-def require_same_kind(bound: TimeBound, row: bytes) -> None:
-    """Raise ZoneMismatch if only one of the bound and this row's time has a zone."""
-    try:
-        times = field_values(bound.field.stored, msgspec.json.decode(row, type=dict))
-    except (ValueError, msgspec.DecodeError):  # A plain put has replaced the row.
-        return
-    require_zone(bound.field, bound.has_zone, times)
+class TimeBound(NamedTuple):
+    """A time that bounds a range."""
+
+    field: SearchField
+    has_zone: bool
+    prefix: bytes  # The keys whose time is compared with it continue with this, after their fixed values.
 
 
 def require_zone(field: SearchField, bound_has_zone: bool, times: Iterable[Any]) -> None:
-    """As `require_same_kind`, for the JSON values of a field."""
+    """Raise ZoneMismatch if only one of the bound and a JSON value of its field has a zone."""
     if (not bound_has_zone) not in map(has_zone, times):
         return
     if bound_has_zone:
@@ -61,12 +60,15 @@ class ZoneCheck:
 
     async def check(self, ranges: Ranges) -> None:
         """Raise ZoneMismatch. It reads outside of the program's transaction, where it would cause conflicts."""
-        for bound in ranges.time_bounds:
+        for bound in ranges.bound.times if ranges.bound else ():
             kind = (bound.field.name, bound.has_zone)
-            if kind not in self._passed and (rows := await self._outer_rows(bound.prefix)):
-                for row in rows:
-                    require_same_kind(bound, row)
-                self._passed.add(kind)
+            for start in ranges.starts:
+                if kind in self._passed:
+                    break
+                if rows := await self._outer_rows(start + bound.prefix):
+                    for row in rows:
+                        require_zone(bound.field, bound.has_zone, _times_in(row, bound.field))
+                    self._passed.add(kind)
 
     async def _outer_rows(self, prefix: bytes) -> list[bytes]:
         """The first and the last row with this prefix of rows or of index entries."""
@@ -80,3 +82,10 @@ class ZoneCheck:
             elif (row := await self._client.get(self._row_prefix + pairs[0].value)) is not None:
                 rows.append(row.value)
         return rows
+
+
+def _times_in(row: bytes, field: SearchField) -> list[Any]:
+    try:
+        return field_values(field.stored, msgspec.json.decode(row, type=dict))
+    except (ValueError, msgspec.DecodeError):  # A plain put has replaced the row.
+        return []

@@ -136,6 +136,15 @@ def test_a_row_from_before_a_new_field_is_read_with_few_calls(kind):
     assert codec.decode(data.replace(b'"a"', b'" a "')).title == " a "
 
 
+def test_so_is_one_from_before_a_new_field_of_a_nested_class():
+    class Booking(pydantic.BaseModel):
+        tickets: list[Noted]
+
+    codec, data = Codec(Booking), b'{"tickets":[%b]}' % Codec(Ticket).encode(ticket(Ticket))
+    assert codec.decode(data).tickets == [ticket(Noted)]
+    assert calls_of(lambda: codec.read(data)) < 30
+
+
 def test_keys_that_a_validator_adds_to_a_dict_are_no_new_fields():
     class Tagged(pydantic.BaseModel):
         tags: dict[str, int]

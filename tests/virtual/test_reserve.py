@@ -8,6 +8,7 @@ import time
 import pytest
 
 from ostraka.api import etcd
+from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.disk_space import RESERVE_FILE
 from ostraka.storage.rocks import library as rocks_library
 from tests.stores import needs_rocksdb
@@ -17,7 +18,8 @@ pytestmark = pytest.mark.medium
 
 VALUE = random.Random(1).randbytes(500_000)
 REPEAT = etcd.RequestOp(request_put=etcd.PutRequest(key=b"k", ignore_value=True))
-REWRITES = {
+WRITES = {
+    "put": lambda client: client.put("k", VALUE),
     "touch": lambda client: client.touch("k", ttl=600),
     "txn": lambda client: client.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=[REPEAT])),
 }
@@ -34,13 +36,19 @@ def cluster(request, tmp_path, monkeypatch):
         yield cluster
 
 
-@pytest.mark.parametrize("command", REWRITES)
-def test_the_reserve_grows_with_the_rows_between_two_checks(cluster, command):
+@pytest.mark.parametrize("command", WRITES)
+def test_no_reply_overtakes_a_reserve_that_grows_slowly(cluster, command, monkeypatch):
+    def extend_slowly(*arguments):
+        time.sleep(0.1)
+        extend(*arguments)
+
+    extend = disk_space._extend_reserve
+    monkeypatch.setattr(disk_space, "_extend_reserve", extend_slowly)
     [member], client = cluster.nodes, cluster.client()
-    for _ in range(20):
-        REWRITES[command](client)
-    time.sleep(0.05)
-    assert (member.data / RESERVE_FILE).stat().st_size > 2 * 20 * len(VALUE)
+    member.machine.sync_time = 0  # On a quick disk, the event loop syncs the log itself, and not behind the reserve.
+    for count in range(1, 21):
+        WRITES[command](client)
+        assert (member.data / RESERVE_FILE).stat().st_size > 3 * count * len(VALUE)
 
 
 def test_large_rows_of_small_entries_are_flushed_before_they_outgrow_the_reserve(cluster):

@@ -56,6 +56,7 @@ class DurableLog:
         self._end_writer: Final = LogEndWriter(host.disk, host.say)
         self.on_growth: Callable[[], None] = lambda: None  # Called before the new records count as durable.
         self._growth_due = MIN_GROWTH_BYTES
+        self._holds = 0  # The number of open calls of `hold`.
         self._saving: dict[GroupId, Driver] = {}  # The replicas with saves that may not be durable yet.
         self._unsynced = False  # True if the log has records for which no sync was requested.
         self._durable = 0  # Sequence number up to which the log is durable.
@@ -183,6 +184,16 @@ class DurableLog:
         ended = self._last_wait if now < self._last_wait_at + memory else 0
         return ended if self._waiting_since is None else max(ended, now - self._waiting_since)
 
+    def hold(self) -> Callable[[], None]:
+        """Report no saves as durable until the returned function is called. The engines see a slow disk."""
+        self._holds += 1
+        return self._end_hold
+
+    def _end_hold(self) -> None:
+        self._holds -= 1
+        if not self._host.stopped:
+            self._host.unless_stalled(self._report_durable)
+
     def _synced(self, sequence: int, error: OSError | None) -> None:
         if self._host.stopped:
             return
@@ -208,6 +219,8 @@ class DurableLog:
 
     def _report_durable(self) -> None:
         """Tell the replicas which records are durable. Terms and votes count once both of their copies are durable."""
+        if self._holds:
+            return
         upto = self.hard_states.both_durable(self._durable)
         saving, self._saving = self._saving, {}
         self._host.network.cork()

@@ -48,6 +48,14 @@ class Flusher:
             self._host.attempt(driver.commit_table)
         self._host.attempt(self._report_growth)
 
+    def commit_soon(self, driver: Driver) -> None:
+        """Write a replica's changes to the store right after this turn, so that its responses are sent first."""
+        self._host.clock.call_soon(partial(self._commit, driver))
+
+    def _commit(self, driver: Driver) -> None:
+        self._host.attempt(driver.commit_table)
+        self._host.attempt(self._report_growth)
+
     def _report_growth(self) -> None:
         size = self._host.store.replay_size()
         if size >= self._growth_due:

@@ -27,6 +27,7 @@ from ostraka.model.machine import Machine, Outcome, Query, QueryResult
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
+from ostraka.node.basics.flush_policy import MIN_GROWTH_BYTES
 from ostraka.node.basics.rejections import stopped_error
 from ostraka.node.basics.signing import GroupSigner
 from ostraka.node.basics.state_location import APPLIED, decode_meta, stored_descriptor
@@ -461,8 +462,9 @@ class Group(Driver):
     def _note_applied(self) -> None:
         """Serve the reads that waited for the applied entries, and have their changes stored."""
         self.read_waiters.serve(self.applied)
-        if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the responses are sent first.
-            self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
+        # A short entry may write large rows. The disk's reserve grows for them once they are in the store.
+        if self._uncommitted > STORE_BATCH_BYTES or self.table.pending_bytes > MIN_GROWTH_BYTES:
+            self._flusher.commit_soon(self)
         self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
         # This event can wait for the next turn, so it does not schedule one.
         self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))

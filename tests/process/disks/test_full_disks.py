@@ -27,7 +27,6 @@ from ostraka.server.tasks.disk_space import (
     RECOVERED_FREE_BYTES,
     RESERVE_BYTES,
     RESERVE_FILE,
-    RESERVE_PER_BYTE,
     free_bytes,
 )
 from tests.conftest import CONSENSUS, size
@@ -183,17 +182,16 @@ def test_a_node_on_a_full_disk_uses_its_reserve(small: Cluster, count: int) -> N
 
 
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="it needs four members")
-@pytest.mark.parametrize("values", [2, 60])
-def test_the_reserve_keeps_up_with_a_burst_of_writes(tmp_path: Path, values: int) -> None:
-    """The member is killed after the burst, and another program takes all space."""
+@pytest.mark.parametrize(("values", "length", "touches"), [(2, 100_000, 0), (60, 100_000, 0), (2, 500_000, 10)])
+def test_the_reserve_keeps_up_with_a_burst_of_writes(tmp_path: Path, values: int, length: int, touches: int) -> None:
+    """The member is killed after its last reply, and another program takes all space."""
     with on_disks(tmp_path, 1, FULL_SCALE_BYTES) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
-        [node], value = cluster.nodes, os.urandom(100_000)
+        [node], value = cluster.nodes, os.urandom(length)
         assert reserve_bytes(node) < 5_000_000
         for number in range(values):
             client.put(f"k{number}", value)
-        # A thread extends the file whenever the log has grown by a quarter. Replies don't wait for that thread.
-        due = RESERVE_PER_BYTE * values * len(value) * 4 // 5
-        until(lambda: reserve_bytes(node) >= due, "the reserve has grown", cluster)
+            for _ in range(touches):
+                client.touch(f"k{number}", ttl=600)
         node.kill()
         fill(node, 0)
         cluster.launch(node)

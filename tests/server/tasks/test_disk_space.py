@@ -57,6 +57,9 @@ class Scene:
     def keep(self, replay_size: int) -> None:
         self.has_reserve = True
 
+    def hold_until_done(self, hold: Any) -> None:
+        pass
+
     def release(self) -> None:
         self.has_reserve = False
 

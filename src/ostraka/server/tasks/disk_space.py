@@ -2,8 +2,8 @@
 
 The alarm is an entry in the log. While it is raised, all members refuse requests that need more space, so that
 deletions and compactions can still be written. Each member also keeps a reserve file without contents, in case another
-program fills its disk. The file grows with the data. A member deletes it if it starts on a full disk, or if the disk
-has no space to compact deleted data. It creates the file again when there is space.
+program fills its disk. The file grows with the data, and writes wait for that. A member deletes it if it starts on a
+full disk, or if the disk has no space to compact deleted data. It creates the file again when there is space.
 
 Each node also reports its headroom to the planner. A data node does only that: its alarm would stop all writes.
 
@@ -32,6 +32,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.member import Member
+from ostraka.storage.disk import Post
 from ostraka.storage.log.log_directory import log_directory
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
@@ -82,10 +83,11 @@ log = logging.getLogger("ostraka.server")
 class Reserves:
     """The reserve files of a member, one on each of its disks."""
 
-    def __init__(self, directories: Iterable[Path] = (), run: Callable[[Callable[[], None]], None] = lambda job: None):
-        """`run` runs a job on the disk's thread."""
+    def __init__(self, directories: Iterable[Path] = (), run: Post = lambda job: None, post: Post = lambda job: None):
+        """`run` runs jobs in their order on the disk's thread, and `post` runs one in the event loop."""
         self._directories: Final = tuple(directories)
         self._run: Final = run
+        self._post: Final = post
 
     def exist(self) -> bool:
         return all((directory / RESERVE_FILE).exists() for directory in self._directories)
@@ -93,6 +95,15 @@ class Reserves:
     def keep(self, replay_size: int) -> None:
         for directory in self._directories:
             self._run(partial(keep_reserve, directory, replay_size))
+
+    def hold_until_done(self, hold: Callable[[], Callable[[], None]]) -> None:
+        """Hold the log until the earlier calls have changed the files. See `DurableLog.hold`."""
+        if self._directories:
+            self._run(partial(self._end_hold, hold()))
+
+    def _end_hold(self, end: Callable[[], None]) -> None:
+        with suppress(RuntimeError):  # The event loop is closed.
+            self._post(end)
 
     def release(self) -> None:
         for directory in self._directories:
@@ -278,20 +289,22 @@ class DiskSpaceMonitor:
                 spawn(member.host, self._return_space(compacted))
         for checked in self.on_checked:
             checked(reason != "")
-        if not reason and not is_low:
-            self._reserves.keep(member.host.store.replay_size())
-        else:
-            self._grow_reserve()
+        self._keep_reserve()
         if member.group.snapshots.guard.lacks_space:
             if is_raised or self._has_proposed:
                 spawn(member.host, self._withdraw_alarm(), key="space alarm")
         elif bool(reason) != is_raised:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
 
-    def _grow_reserve(self) -> None:
-        """Let the reserve follow the data while puts are accepted. The disk may be full before the next check."""
-        if self._reserves.exist() and self._free() >= self.min_free:
+    def _keep_reserve(self) -> None:
+        """Let the reserve follow the data while puts are accepted. A missing one needs space for its maximum size."""
+        if self._free() >= (self.min_free if self._reserves.exist() else self._recovered_free + self._reserve):
             self._reserves.keep(self._member.host.store.replay_size())
+
+    def _grow_reserve(self) -> None:
+        """Let writes wait for the reserve, since they could outrun its thread. That is rare: see `next_growth`."""
+        self._keep_reserve()
+        self._reserves.hold_until_done(self._member.host.log.hold)
 
     def _is_mostly_dead(self) -> bool:
         """True if a rewrite would free more than it writes. RocksDB alone keeps deleted rows while no writes come."""

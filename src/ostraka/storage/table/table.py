@@ -161,7 +161,7 @@ class Table:
         self._prefix: Final = prefix
         self._cache: Final = RowCache(cache_size)  # Cached rows include the pending writes.
         self._pending: Batch = {}
-        self._pending_bytes = 0
+        self.pending_bytes = 0  # The size of the writes since the last commit.
         self._sorted: list[bytes] = []  # The keys of `_pending` as of the last scan.
 
     def get(self, key: bytes) -> bytes | None:
@@ -226,7 +226,7 @@ class Table:
 
     def is_full(self) -> bool:
         """True if so many writes are pending that the caller should commit before it adds more."""
-        return len(self._pending) > MAX_PENDING_ROWS or self._pending_bytes > MAX_PENDING_BYTES
+        return len(self._pending) > MAX_PENDING_ROWS or self.pending_bytes > MAX_PENDING_BYTES
 
     def commit(self) -> None:
         """Apply the pending writes atomically."""
@@ -249,11 +249,11 @@ class Table:
 
     def _add_pending(self, key: bytes, value: bytes | None) -> None:
         self._pending[key] = value
-        self._pending_bytes += len(key) + (0 if value is None else len(value))
+        self.pending_bytes += len(key) + (0 if value is None else len(value))
 
     def _write_pending(self) -> None:
         self._stored.write(self._pending)
-        self._pending, self._pending_bytes, self._sorted = {}, 0, []
+        self._pending, self.pending_bytes, self._sorted = {}, 0, []
 
     def _pending_between(self, first: bytes, last: bytes) -> list[tuple[bytes, bytes | None]]:
         pending, order = self._pending, self._sorted

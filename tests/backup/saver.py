@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ostraka.admin import Catalog
 from ostraka.admin.backup.scheduled import save_scheduled
+from ostraka.admin.reporter import LOG
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.manifest import Manifest, Origin, Part
 from ostraka.backup.complete.schedule import BackupJob, read_record
@@ -72,7 +73,7 @@ class Cluster:
 
     @classmethod
     def restored(cls, saver, manifest="", **choice):
-        backup = Catalog(saver.place / manifest).choose(**choice)
+        backup = Catalog(saver.place / manifest)._continue_or_choose(0, LOG, **choice)  # As with --yes.
         return cls(saver, after_restore(backup._name, backup._manifest, (backup._last._name, backup._last._manifest)))
 
     def save(self, *hours, member="a", heard=(), is_settled=True):

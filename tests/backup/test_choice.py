@@ -62,7 +62,10 @@ def test_a_whole_backup_comes_before_a_newer_incomplete_one(saver, capsys):
     with pytest.raises(NotExecuted):
         saver.save(2)
     assert chosen(saver, 1.5, reporter=TERMINAL) == 1 and "warning" not in capsys.readouterr().err
-    assert chosen(saver, reporter=TERMINAL) == 1 and "lacks the keyspace orders" in capsys.readouterr().err
+    with pytest.raises(Refused, match="lacks the keyspace orders") as refusal:
+        chosen(saver)
+    [older] = saver.place.glob("*.manifest.json")
+    assert f"give {older};" in str(refusal.value) and Catalog(older).choose().began.hour == 1
 
 
 def test_a_script_must_confirm_a_manual_backup_beside_newer_ones(saver, capsys):
@@ -72,6 +75,9 @@ def test_a_script_must_confirm_a_manual_backup_beside_newer_ones(saver, capsys):
     assert main(["backup", "restore", str(saver.place), "--endpoints=unix://never-called", "--timeout=0.1"]) == 1
     shown = capsys.readouterr().err
     assert f"{second} is newer" in shown and "add --yes" in shown
+    with pytest.raises(Refused, match=f"{second} is newer"):
+        chosen(saver)
+    assert Catalog(saver.place / MANIFEST).choose().began.hour == 1
 
 
 def test_a_begun_backup_is_continued_beside_a_new_branch_unless_an_option_excludes_it(saver):

@@ -104,6 +104,11 @@ class Backup:
         if self._warning:
             reporter.warn(self._warning)
 
+    def _require_newest(self) -> None:
+        """Raise Refused if its choice has passed over a newer backup. The commands ask then."""
+        if self._warning:
+            raise Refused(f"{self._warning}. To take the older backup, give {self.path}; nothing was done")
+
     def _shown_end(self) -> str:
         """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
@@ -230,9 +235,10 @@ class Catalog:
 
         `cluster`: only those of the cluster with this hexadecimal id. `series`: only those of this series, and their
         ancestors. `before`: only those that ended by this time.
+        It also raises Refused instead of passing over a newer backup: to accept that, give `before`, or a manifest.
         """
         chosen = self._newest(self._branch(cluster, series), before, reporter)
-        chosen._warn(reporter)
+        chosen._require_newest()
         return chosen
 
     def _newest(self, own: list[Backup], before: datetime | None, reporter: Reporter) -> Backup:

@@ -62,7 +62,6 @@ def restore_backup(
     """Verify a backup, and restore it into the client's cluster, which must be new. It needs the role root.
 
     `backup`: also a location, for `Catalog.choose`. `incomplete`: accept `Backup.missing` parts.
-    Raises Refused if that choice passes over a newer backup: to accept that, give the chosen backup itself.
     If the cluster was restored from this backup before, it only warns.
     Raises OutcomeUnknown if it is interrupted: call it again. After other errors, the cluster is unchanged.
     """
@@ -71,8 +70,7 @@ def restore_backup(
         if isinstance(backup, Backup):
             return backup
         chosen = Catalog(backup)._continue_or_choose(source, reporter)
-        if chosen._warning:  # The command asks.
-            raise Refused(f"{chosen._warning}. To take the older backup, give {chosen.path}; nothing was done")
+        chosen._require_newest()
         return chosen
 
     choose_and_restore(client, choose, lambda own: allow_bootstrap(own, Consent(), reporter), incomplete, reporter)

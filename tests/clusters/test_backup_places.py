@@ -92,3 +92,22 @@ def test_an_empty_member_waits_until_its_share_is_mounted(cluster, tmp_path, mon
     unmounted.rename(share)
     monkeypatch.setattr(os, "access", access)
     assert restored(cluster, "--newest") == b"saved"
+
+
+def test_doctor_reports_an_unusable_place_before_the_next_backup(cluster, tmp_path):
+    share = tmp_path / "share"
+    member = cluster.add(f"--backup-dir={share}", "--backup-interval=1h")
+    member.start()
+    until(lambda: share.exists() and Catalog(share).backups)
+    time.sleep(10)
+    assert "can't be used" not in cluster.run("doctor")
+
+    unmounted = share.rename(tmp_path / "unmounted")
+    share.symlink_to(tmp_path / "missing")
+    time.sleep(10)
+    assert f"{share} is no directory in which this user can write" in cluster.run("doctor", code=1)
+
+    share.unlink()
+    unmounted.rename(share)
+    time.sleep(10)
+    assert "can't be used" not in cluster.run("doctor")

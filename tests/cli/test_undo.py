@@ -49,7 +49,7 @@ def keyspace(request):
 @pytest.fixture
 def client(node, keyspace):
     with Client(node, keyspace=keyspace, timeout=WHILE_STARTING) as client:
-        client.delete(prefix="")
+        client.delete("\0", "\0")
         yield client
 
 

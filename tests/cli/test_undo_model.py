@@ -63,7 +63,7 @@ def test_an_undo_does_what_the_model_does(node, keyspace, examples, tmp_path, mo
     @settings(max_examples=examples * (10 if IS_SOAK else 1), phases=[Phase.generate])  # Shrinking would take minutes.
     @given(WRITES, WRITES, WRITES, st.sampled_from([b"a/", b"", b"a"]), st.booleans())
     def compare(before, mistakes, meanwhile, prefix, only_deleted):
-        client.delete(prefix="")
+        client.delete("\0", "\0")
         client.put("z", "")  # So that the keyspace has a revision.
         earlier, number = write(client, before), next(numbers)
         source = {"to": client.range("z").revision}

@@ -31,5 +31,5 @@ def keyspace(request, endpoint, monkeypatch):
 @pytest.fixture
 def client(endpoint, keyspace):
     with Client(endpoint, keyspace=keyspace) as connected:
-        connected.delete(prefix="")
+        connected.delete("\0", "\0")
         yield connected

@@ -100,7 +100,7 @@ def endpoint(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
     for kind in (Client, AsyncClient) if IS_SHARDED else ():
         monkeypatch.setitem(kind.__init__.__kwdefaults__, "keyspace", "sharded")
     with Client(cluster.endpoints, timeout=FOR_BULK_WORK) as client:  # An earlier test may have left much.
-        client.delete(prefix="")
+        client.delete("\0", "\0")
     return cluster.nodes[0].endpoint
 
 

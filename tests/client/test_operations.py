@@ -115,6 +115,13 @@ def test_invalid_arguments_are_refused(wrong: Any) -> None:
         wrong()
 
 
+@pytest.mark.parametrize("prefix", ["", b""])
+def test_only_the_explicit_range_deletes_all_keys(prefix: str | bytes) -> None:
+    with pytest.raises(ValueError, match="nothing was deleted"):
+        Txn().then(Delete(prefix=prefix)).message()
+    assert Delete("\0", "\0").message() == etcd.DeleteRangeRequest(key=b"\0", range_end=b"\0")
+
+
 def test_dataclasses_can_copy_an_operation() -> None:
     assert dataclasses.replace(Put("k", "old", lease=7), value="new") == Put("k", "new", lease=7)
     assert dataclasses.asdict(Delete("k")) == {"key": "k", "end": None, "prefix": None, "prev_kv": False}

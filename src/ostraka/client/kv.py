@@ -231,7 +231,10 @@ class AsyncBasicKV:
         prev_kv: bool = False,
         timeout: Seconds | None = None,
     ) -> DeleteResult:
-        """Delete a key or a range, in one revision. If there are no such keys, there is no new revision."""
+        r"""Delete a key or a range, in one revision. If there are no such keys, there is no new revision.
+
+        An empty prefix raises ValueError. To delete all keys, call `delete("\0", "\0")`.
+        """
         request = Delete(key, end, prefix, prev_kv).message()
         return results.delete_result(await self._write(DELETE, request, timeout))
 

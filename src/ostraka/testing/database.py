@@ -92,7 +92,7 @@ def delete_all_keys(client: Client) -> None:
     for _, keyspace in _keyspaces(client):
         if keyspace.range(prefix="", count_only=True).count:
             with keyspace.session() as session:  # A session repeats the call if a leader changes.
-                session.delete(prefix="")
+                session.delete("\0", "\0")
     for _, bucket in _buckets(client):
         for key, _ in bucket.scan():
             bucket.register(key).delete()  # A deletion is the same for all types.

@@ -364,7 +364,7 @@ class Setting:
             async with AsyncClient(self.cluster.endpoints, keyspace=self.keyspace) as client:
                 await run_with(client)
 
-        self.other_client.delete(prefix="")
+        self.other_client.delete("\0", "\0")
         if self.kind == "asyncio":
             asyncio.run(run_with_asyncio())
         else:

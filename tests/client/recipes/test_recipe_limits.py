@@ -305,7 +305,7 @@ async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, l
     monkeypatch.setattr("ostraka.recipes.base.REVOKE_TIMEOUT", 0.01)  # A cancelled write is tried again for this long.
     async with AsyncClient([endpoint]) as other:
         for after in itertools.count():
-            await other.delete(prefix="")
+            await other.delete("\0", "\0")
             outages = []
             async with AsyncClient([endpoint]) as client:
                 begin = lambda: outages.append(Outage(client, after, loses_reply))  # noqa: B023, E731

@@ -30,7 +30,7 @@ def member(tmp_path_factory):
 @pytest.fixture(params=["default", "sharded"])
 def client(member, request):
     with Client(member, keyspace=request.param) as connected:
-        connected.delete(prefix="")
+        connected.delete("\0", "\0")
         connected.put("balance", "100")
         yield connected
 

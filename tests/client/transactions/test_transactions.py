@@ -135,7 +135,7 @@ async def test_former_pairs_of_many_written_keys_are_read_once(monkeypatch: pyte
             await t.put(f"new{number}")
         for _ in range(2):
             assert (await t.range(prefix="", count_only=True)).count == 55
-        assert (await t.delete(prefix="")).deleted == 55
+        assert (await t.delete("\0", "\0")).deleted == 55
         assert (await t.range(prefix="", limit=1)).count == 0
         assert len(member.calls) == 4 + 25, "one for each query, and one for each new key"
 
@@ -228,6 +228,7 @@ async def random_transaction(rng: Random, client: AsyncClient, keyspace: Keyspac
                 elif what == "delete":
                     reads.append(where)
                     model = expected(Get(**where).message())
+                    where = {"key": "\0", "end": "\0"} if where == {"prefix": ""} else where
                     assert (await t.delete(**where)).deleted == model.count
                     own.update((pair.key, None) for pair in model.kvs)
                 else:
@@ -422,7 +423,7 @@ async def test_threads_have_the_same_transactions() -> None:
 
                 assert take(30) == 60 and attempts == [70, 60]
                 with pytest.raises(KeyError), client.transaction() as t:
-                    t.delete(prefix="")
+                    t.delete("\0", "\0")
                     raise KeyError
 
         await asyncio.to_thread(use)

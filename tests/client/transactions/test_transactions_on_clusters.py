@@ -51,7 +51,7 @@ def three(running: Proxied, keyspace: str) -> Proxied:
     """The cluster, with all its members ready, and without the accounts of earlier tests."""
     running.await_ready()
     with Client(running.endpoints, keyspace=keyspace, timeout=DURING_FAULTS) as client, client.session() as session:
-        session.delete(prefix="")
+        session.delete("\0", "\0")
     return running
 
 

@@ -211,7 +211,7 @@ def test_a_volume_of_64_mib_accepts_writes_and_recovers_after_deletions(tmp_path
 
     def delete_all() -> int:
         with client.session() as session:
-            return session.delete(prefix="").revision
+            return session.delete("\0", "\0").revision
 
     with on_disks(tmp_path, 1, 64 << 20) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
         for _ in range(3):

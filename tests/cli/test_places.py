@@ -157,6 +157,17 @@ def test_a_program_begins_no_database_at_a_place_with_blanks_or_a_tilde(text):
         assert node.client().get("key").value == b"value"
 
 
+@pytest.mark.parametrize("text", ["other ", "~/other"])
+def test_a_program_begins_no_database_with_a_doubtful_place_for_its_logs_or_backups(text):
+    places = [{"wal_dir": text}, {"audit_log": Path(text)}, {"backups": {"directory": text}}]
+    for place in places:
+        with pytest.raises(ConfigurationError, match=r"remove the blanks|only a shell"):
+            ostraka.blocking.Node(data_dir="data", **place)
+    assert not any(Path().iterdir())
+    fill("data")
+    ostraka.blocking.Node(data_dir="data", **places[-1])
+
+
 def test_typed_paths_and_the_default_of_etcd_may_be_relative():
     assert config_of("--data-dir=data").data_dir == config_of(OSTRAKA_DATA_DIR="data").data_dir == Path("data")
     assert config_of(file="data-dir: default.etcd").data_dir == Path("default.etcd")

@@ -27,7 +27,7 @@ from ostraka.client.collections.following import AsyncFollower
 from ostraka.client.collections.guarded_writes import GuardedWrites
 from ostraka.client.collections.index_builds import begin_drop, build_step, drop_step
 from ostraka.client.collections.indexes import Indexes
-from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.keys import KeyField, shortened
 from ostraka.client.collections.keywords import RangeKeywords
 from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.many_keys import key_list, read_rows
@@ -434,7 +434,7 @@ class AsyncCollection(Generic[Row]):
 
     def _spellings(self, key: RowKey) -> list[bytes]:
         fields = [self._type.searched[field.name] for field in self._type.key]
-        return spellings(fields, key, len(fields))
+        return [*map(shortened, spellings(fields, key, len(fields)))]
 
     async def _change_row(
         self,

@@ -11,9 +11,9 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple, NoReturn
 
-from ostraka.client.collections.keys import NULL, TIME, _encode, encode_key, has_zone, in_order, json_type
+from ostraka.client.collections.keys import NULL, TIME, _encode, encode_key, has_zone, in_order, json_type, shortened
 from ostraka.client.collections.ranges import UNLIMITED, Interval, is_within, spellings
-from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.search_fields import SearchField, shown
 from ostraka.client.collections.zones import TimeBound, require_zone
 from ostraka.client.operations import prefix_end
 
@@ -57,27 +57,27 @@ class Condition:
 
 def between(first: Any, last: Any) -> Condition:
     """The condition `first <= value <= last`, for `where`."""
-    return Condition(f"between({first!r:.80}, {last!r:.80})", [_Bound(first, False, True), _Bound(last, True, True)])
+    return Condition(f"between({shown(first)}, {shown(last)})", [_Bound(first, False, True), _Bound(last, True, True)])
 
 
 def at_least(bound: Any) -> Condition:
     """The condition `value >= bound`, for `where`."""
-    return Condition(f"at_least({bound!r:.80})", [_Bound(bound, is_upper=False, is_included=True)])
+    return Condition(f"at_least({shown(bound)})", [_Bound(bound, is_upper=False, is_included=True)])
 
 
 def at_most(bound: Any) -> Condition:
     """The condition `value <= bound`, for `where`."""
-    return Condition(f"at_most({bound!r:.80})", [_Bound(bound, is_upper=True, is_included=True)])
+    return Condition(f"at_most({shown(bound)})", [_Bound(bound, is_upper=True, is_included=True)])
 
 
 def before(bound: Any) -> Condition:
     """The condition `value < bound`, for `where`."""
-    return Condition(f"before({bound!r:.80})", [_Bound(bound, is_upper=True, is_included=False)])
+    return Condition(f"before({shown(bound)})", [_Bound(bound, is_upper=True, is_included=False)])
 
 
 def after(bound: Any) -> Condition:
     """The condition `value > bound`, for `where`."""
-    return Condition(f"after({bound!r:.80})", [_Bound(bound, is_upper=False, is_included=False)])
+    return Condition(f"after({shown(bound)})", [_Bound(bound, is_upper=False, is_included=False)])
 
 
 def one_of(values: Iterable[Any]) -> Condition:
@@ -164,8 +164,8 @@ class Span:
             edge: list[bytes] = []
             for field, form in zip(fields, forms, strict=False):
                 if field.stored.kind == "time" and (zoned := has_zone(form)) is not None:
-                    self.times.append(TimeBound(field, zoned, b"".join(edge) + TIME))
-                edge.append(encode_key([field.stored], [form]))
+                    self.times.append(TimeBound(field, zoned, shortened(b"".join(edge)) + TIME))
+                edge.append(encode_key([field.stored], [form], is_searched=True))
             self.edges.append(edge)
         self._edge_ranks: Final = [[*map(_rank, fields, edge)] for edge in self.edges]
         self._intervals: Final = self.intervals()
@@ -265,7 +265,7 @@ def _bound_test(field: SearchField, bound: _Bound, condition: Condition) -> Fiel
     rounded = field.rounded_up(bound.value)
     form = field.stored_form(rounded, is_bound=True)
     _require_key_value(field, form)
-    encoded = encode_key([field.stored], [form])
+    encoded = encode_key([field.stored], [form], is_searched=True)
     rank = _rank(field, encoded)
     # A bound that was rounded up, such as noon for a date, lies before this rank. No value equals it.
     is_value = rounded is bound.value or encoded == field.encode(bound.value)

@@ -15,6 +15,7 @@ from ostraka.client.collections.keys import MAX_KEY_BYTES
 from ostraka.client.collections.merging import merge_position
 from ostraka.client.collections.planner import Plan
 from ostraka.client.collections.scanning import Found, Scanner
+from ostraka.client.collections.search_fields import shown
 from ostraka.client.collections.sorting import sorted_rows
 from ostraka.errors import InvalidCursor
 
@@ -36,9 +37,8 @@ def position_of(plan: Plan, cursor: str | None) -> bytes | None:
             position = bytes.fromhex(cursor.partition("-")[0])
             if cursor == cursor_at(plan, position):
                 return position or None
-    shown = cursor[:80] if isinstance(cursor, str | bytes) else cursor
     raise InvalidCursor(
-        f"{shown!r:.80} is not the cursor of a page with these conditions, this order and these indexes: "
+        f"{shown(cursor)} is not the cursor of a page with these conditions, this order and these indexes: "
         "begin again without a cursor"
     )
 

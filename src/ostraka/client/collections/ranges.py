@@ -13,8 +13,8 @@ from contextlib import suppress
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
-from ostraka.client.collections.keys import NULL, encode_key, in_order
-from ostraka.client.collections.search_fields import SearchField
+from ostraka.client.collections.keys import NULL, encode_key, in_order, shortened
+from ostraka.client.collections.search_fields import SearchField, shown
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction
@@ -83,7 +83,7 @@ class Ranges:
         self._is_ordered: Final = is_ordered
         self.fixed_count: Final = len(prefixes[0]) if prefixes else 0
         self.compared_count: Final = self.fixed_count + (len(bound.fields) if bound else 0)
-        self.starts: Final = [base + b"".join(prefix) for prefix in prefixes]
+        self.starts: Final = [base + shortened(b"".join(prefix)) for prefix in prefixes]
         self._ranked: Final = {
             position: field.number_of
             for position, field in enumerate(fields)
@@ -101,7 +101,7 @@ class Ranges:
 
     def _after_each_start(self, intervals: Sequence[Interval]) -> list[Interval]:
         return [
-            (start + low, prefix_end(start) if high == UNLIMITED else start + high)
+            (start + shortened(low), prefix_end(start) if high == UNLIMITED else start + shortened(high))
             for start in self.starts
             for low, high in intervals
             if low < high
@@ -126,7 +126,7 @@ class Ranges:
             if position < max(self.fixed_count + max(len(edge), self._is_ordered), 1)
             for prefix in self.prefixes
         }
-        return [self.base + spelling + NULL for spelling in sorted(earlier)]
+        return [self.base + shortened(spelling) + NULL for spelling in sorted(earlier)]
 
     def assume_default(self, position: int) -> None:
         """Note that null in this field may stand for the field's default, which the program can't store."""
@@ -232,7 +232,7 @@ def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[
     is_unchanged = True
     for field, value in zip(fields, values, strict=False):
         form = field.stored_form(value)
-        converted += encode_key([field.stored], [form])
+        converted += encode_key([field.stored], [form], is_searched=True)
         is_unchanged = is_unchanged and type(form) is type(value) and form == value
     if is_unchanged:
         return [converted]
@@ -249,7 +249,7 @@ def search_values(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> t
     """The search values of the first fields. Raises ValueError if they are too few or too many."""
     values = key if isinstance(key, tuple) else (key,)
     if not fewest <= len(values) <= len(fields):
-        raise ValueError(f"{key!r:.80} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
+        raise ValueError(f"{shown(key)} does not fit the fields ({', '.join(field.stored.name for field in fields)})")
     return values
 
 

@@ -1,4 +1,7 @@
-"""An operator who follows the manual word for word, with `ostraka init`, TLS and its host names, in virtual time."""
+"""An operator who follows the manual word for word, with `ostraka init`, TLS and its host names, in virtual time.
+
+`make soak` repeats each procedure after new writes, and also runs it with the settings of each recipe in `recipes.py`.
+"""
 
 import json
 import re
@@ -10,12 +13,15 @@ from pathlib import Path
 from unittest.mock import patch
 
 from ostraka.admin import Catalog
+from ostraka.cli.init.folders import JOIN_DAYS
 from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.client import Client
 from ostraka.client.diagnosis import fetch
 from ostraka.transport.urls import endpoint
-from tests.advice.data import check_data, store_data
+from tests.advice.data import check_data, store_data, write_data
+from tests.advice.recipes import folder
 from tests.deploy.manual import OFFLINE, OPERATING_PAGES
+from tests.seeds import IS_SOAK
 from tests.virtual.cluster import Node, until, virtual_cluster
 from tests.virtual.system import machines
 
@@ -24,27 +30,44 @@ NUMBERS = {f"db{number}.example.com": number for number in range(1, 10)}
 
 
 @contextmanager
-def operating(directory):
+def operating(directory, recipe=None):
     epoch = (int(time.time()) // DAY - 1) * DAY * 10**9  # Yesterday: OpenSSL checks certificates by the real clock.
     with chdir(directory), patch.object(machines, "EPOCH", epoch), virtual_cluster(directory) as cluster:
         for host, number in NUMBERS.items():
             cluster.platform.world.network.names[host] = [cluster.platform.place(number)[0]]
-        yield Operator(cluster)
+        yield Operator(cluster, recipe or folder())
 
 
 class Operator:
-    def __init__(self, cluster):
+    def __init__(self, cluster, recipe):
         self.cluster = cluster
+        self.recipe = recipe
+        self.suffix = ""  # The end of the newest values.
         self.directory = "cluster"  # The folders of the cluster that gets the commands.
 
     def found(self, size=3, *flags, options=""):
         """Create a cluster, store data in it, and return its members. `options`: as for `store_data`."""
         Path("backups").mkdir()
-        self.do(f"init {' '.join(list(NUMBERS)[:size])} --backup-dir {Path('backups').absolute()}")
+        place = f"--backup-dir {Path('backups').absolute()}" if self.recipe.is_place_in_folder else ""
+        self.do(f"init {' '.join(list(NUMBERS)[:size])} {place}")
         members = [self.launch(f"n{number + 1}", *flags) for number in range(size)]
         self.cluster.start(*members)
         store_data(self.do, options)
         return members
+
+    def rounds(self):
+        """The numbers of a procedure's runs. The second run has newer data."""
+        yield 1
+        if IS_SOAK:
+            self.write("-newer")
+            yield 2
+
+    def write(self, suffix):
+        self.suffix = suffix
+        write_data(self.do, suffix)
+
+    def check_data(self):
+        check_data(self.do, self.suffix)
 
     def launch(self, name, *flags):
         """Start a node from its folder, on the machine that the folder names."""
@@ -54,7 +77,9 @@ class Operator:
         node.name = name
         node.endpoint = url
         node.data = file.with_name("data")
-        node.flags = [f"--config-file={file}", *flags]
+        settings = self.recipe.data_node if SettingsFile(file).items("join") else self.recipe.member
+        own_flags, node.variables, _ = settings.at(file.parent)
+        node.flags = [*own_flags, *flags]
         node.start()
         return node
 
@@ -63,14 +88,13 @@ class Operator:
         until(node.is_ready)
         return node
 
-    def add_data_node(self, host, days_ago=0):
-        """Returns the running node. `days_ago`: the age that its certificate for joining has afterwards."""
+    def add_data_node(self, host):
         [name] = re.findall(r"Copy cluster/(\w+)", self.do(f"init --add-data-node {host}"))
-        node = self.start(name)
-        if days_ago:
-            with self.days_ago(days_ago):
-                self.do("init --renew")
-        return node
+        return self.start(name)
+
+    def expire_join_certificates(self):
+        with self.days_ago(JOIN_DAYS + 1):
+            self.do("init --renew")
 
     def days_ago(self, days):
         """A context in which the operator's clock is behind."""
@@ -135,4 +159,4 @@ class Operator:
                 break
             time.sleep(4)
         assert not found
-        check_data(self.do)
+        self.check_data()

@@ -5,9 +5,20 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
+from string import Template
+from typing import Any, NamedTuple
+
+import pytest
+import yaml
 
 ROOT = Path(__file__).parent.parent.parent
+CHART = ROOT / "deploy" / "helm" / "ostraka"
+BIN = Path(sys.executable).parent
 
 
 def documented_commands(name: str) -> list[str]:
@@ -33,7 +44,17 @@ def procedure(title: str) -> list[list[str]]:
     """The commands of the section with this title, in the pages about the chart."""
     pages = "".join((ROOT / "docs" / page).read_text() for page in ("operate/kubernetes.md", "reference/helm-chart.md"))
     text = pages.partition(f"# {title}\n")[2].partition("\n#")[0]
-    return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
+    return list(map(shlex.split, with_dates(line.strip() for line in text.splitlines() if line.startswith("    "))))
+
+
+def with_dates(lines: Iterable[str]) -> Iterator[str]:
+    """The lines as a shell would expand them. It knows only variables of the form `old=PREFIX$(date +FORMAT)`."""
+    variables = {}
+    for line in lines:
+        if match := re.fullmatch(r"(\w+)=(.+)\$\(date \+(.+)\)", line):
+            variables[match[1]] = match[2] + datetime.now(UTC).strftime(match[3])
+        else:
+            yield Template(line).safe_substitute(variables)
 
 
 def config_map_variables(container, find) -> dict[str, str]:
@@ -53,3 +74,39 @@ def with_config_maps(container, find) -> list[str]:
     for name, value in config_map_variables(container, find).items():
         arguments = [each.replace(f"$({name})", value) for each in arguments]
     return arguments
+
+
+class Container(NamedTuple):
+    """A member in a container file."""
+
+    host: str
+    arguments: Sequence[str]
+    variables: Mapping[str, str]
+
+
+def tool(name: str) -> str:
+    path = BIN / name
+    if not path.exists():
+        pytest.skip(f"{name} is not installed")
+    return str(path)
+
+
+def rendered(*settings: str) -> list[Any]:
+    command = [tool("helm"), "template", "db", str(CHART), "--namespace", "data", "--set=open=true", *settings]
+    return list(yaml.safe_load_all(subprocess.run(command, capture_output=True, text=True, check=True).stdout))
+
+
+def pods(*settings: str, of: str = "db") -> list[Container]:
+    """The containers of one of the chart's StatefulSets."""
+    objects = rendered(*settings)
+    [found] = [each for each in objects if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
+    [container] = found["spec"]["template"]["spec"]["containers"]
+    names = [f"{found['metadata']['name']}-{number}" for number in range(found["spec"]["replicas"])]
+    variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    domain = f"{found['spec']['serviceName']}.data.svc"
+    maps = {each["metadata"]["name"]: each for each in objects if each["kind"] == "ConfigMap"}
+    arguments = with_config_maps(container, maps.get)
+    return [
+        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in arguments], variables)
+        for name in names
+    ]

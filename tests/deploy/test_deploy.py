@@ -17,9 +17,9 @@ import subprocess
 import sys
 import urllib.request
 from base64 import b64decode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.error import HTTPError
 
 import pytest
@@ -31,12 +31,16 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from tests.certificates import Authority
 from tests.deploy.shipped import (
+    CHART,
+    Container,
     config_map_variables,
     image_command,
     image_instructions,
     image_variables,
+    pods,
     procedure,
-    with_config_maps,
+    rendered,
+    tool,
 )
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
@@ -45,48 +49,10 @@ pytestmark = [pytest.mark.medium, pytest.mark.real("Helm, and the processes of i
 
 
 ROOT = Path(__file__).parent.parent.parent
-CHART = ROOT / "deploy" / "helm" / "ostraka"
-BIN = Path(sys.executable).parent
 COMMAND = (sys.executable, "-P", "-m", "ostraka.cli")
 READ_ONLY = (
     'mount --bind "$0" "$0" && mount -o remount,bind,ro / && exec setpriv --bounding-set=-all --no-new-privs "$@"'
 )
-
-
-class Container(NamedTuple):
-    """A member in a container file."""
-
-    host: str
-    arguments: Sequence[str]
-    variables: Mapping[str, str]
-
-
-def tool(name: str) -> str:
-    path = BIN / name
-    if not path.exists():
-        pytest.skip(f"{name} is not installed")
-    return str(path)
-
-
-def rendered(*settings: str) -> list[Any]:
-    command = [tool("helm"), "template", "db", str(CHART), "--namespace", "data", "--set=open=true", *settings]
-    return list(yaml.safe_load_all(subprocess.run(command, capture_output=True, text=True, check=True).stdout))
-
-
-def pods(*settings: str, of: str = "db") -> list[Container]:
-    """The containers of one of the chart's StatefulSets."""
-    objects = rendered(*settings)
-    [found] = [each for each in objects if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
-    [container] = found["spec"]["template"]["spec"]["containers"]
-    names = [f"{found['metadata']['name']}-{number}" for number in range(found["spec"]["replicas"])]
-    variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
-    domain = f"{found['spec']['serviceName']}.data.svc"
-    maps = {each["metadata"]["name"]: each for each in objects if each["kind"] == "ConfigMap"}
-    arguments = with_config_maps(container, maps.get)
-    return [
-        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in arguments], variables)
-        for name in names
-    ]
 
 
 def test_the_chart_and_its_image_have_the_version_of_the_package() -> None:

@@ -57,7 +57,7 @@ ELSEWHERE = (
     r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"audit-log: ",  # tests/server/audit/test_manual.py
     r"control-plane: ",  # tests/soak/control_plane.py: they need kube-apiserver.
-    r"(kubernetes|helm-chart): (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart
+    r"(kubernetes|helm-chart): (helm |kubectl |init --kubernetes |old=)",  # test_deploy.py and tests/soak/chart
     r"recovery: (old=|mv|recover \$old |backup restore --newest$)",  # tests/advice/procedures.toml
     r"members: (init --add-member|member|node drain)|membership: move-leader",  # tests/advice/procedures.toml
     r"tls: init --revoke ",  # tests/advice/test_keys.py

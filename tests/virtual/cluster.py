@@ -44,7 +44,7 @@ def until(condition, seconds=TIMEOUT):
 
 
 class Node:
-    """A machine for a member or a data node. A test may change its `flags` between starts."""
+    """A machine for a member or a data node. A test may change its `flags` and `variables` between starts."""
 
     def __init__(self, cluster, number, flags):
         self.cluster = cluster
@@ -55,6 +55,7 @@ class Node:
         self.data = cluster.directory / self.name
         self.log = cluster.directory / f"{self.name}.log"
         self.process = None
+        self.variables = {}
         self.flags = [
             f"--name={self.name}",
             f"--data-dir={self.data}",
@@ -76,7 +77,7 @@ class Node:
         """Start `ostraka serve`, this time with some more flags or variables. It does not wait."""
         assert not self.is_running
         self._log_start = len(self.output())
-        self.process = self.cluster.spawn(["serve", *self.flags, *flags], self.log, self, **variables)
+        self.process = self.cluster.spawn(["serve", *self.flags, *flags], self.log, self, **self.variables | variables)
 
     def is_ready(self):
         assert self.is_running, f"{self} has ended:\n{self.output()[-2000:]}"

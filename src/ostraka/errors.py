@@ -190,7 +190,8 @@ class PartlyWritten(OutcomeUnknown):
 class PartlyStored(OutcomeUnknown):
     """`put_many` has stored its first `stored` rows, perhaps the next `uncertain` ones, and no others.
 
-    `__cause__` is the reason. To continue, skip the stored rows.
+    `__cause__` is the reason. To continue, skip the stored rows. After a selection's `rewrite`, these are numbers of
+    changed rows: repeat the call if its function takes them out of the selection.
     """
 
     def __init__(self, message: str, stored: int, uncertain: int) -> None:

@@ -5,7 +5,7 @@
 - `index_builds`  the building and removal of indexes; `steps` reads the rows for each step of such long changes;
 - `reading`       rows that another version of their class has written;
 - `guarded_writes`  the write of one row without a transaction;
-- `bulk`          writes and deletions of many rows;
+- `bulk`          writes, deletions and rewrites of many rows;
 - `row_deletion`  the deletion of a row that is too large for one transaction;
 - `many_keys`     reads of many rows by their keys;
 - `watches`       the changes of rows; `following` puts the existing rows first; `blocking_watches`: for threads;

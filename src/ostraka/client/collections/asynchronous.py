@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overloa
 from uuid import UUID
 
 from ostraka.client.awaited import awaited_in
-from ostraka.client.collections.bulk import BulkDelete, BulkWrite
+from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite
 from ostraka.client.collections.constraints import require_enforced
 from ostraka.client.collections.decoding import Projection
 from ostraka.client.collections.drop import drop
@@ -34,7 +34,7 @@ from ostraka.client.collections.many_keys import key_list, read_rows
 from ostraka.client.collections.planner import Plan, Planner, Query
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
-from ostraka.client.collections.rewrite import Converter, Rewrite
+from ostraka.client.collections.rewrite import Converter, Rewrite, require_function
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.collections.schema import IndexSchema, SchemaPairs
@@ -416,10 +416,19 @@ class AsyncCollection(Generic[Row]):
     ) -> int:
         if not isinstance(name, str) or not name:
             raise TypeError('a rewrite needs a name, under which its progress is stored: rewrite("add-tax", function)')
+        rewrite = self._new_rewrite(function, old_class, remove, converter)
+        return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
+
+    def _new_rewrite(
+        self,
+        function: Callable[[Any], Any] | None,
+        old_class: type | None,
+        remove: Sequence[str],
+        converter: Converter | None,
+    ) -> Rewrite[Row]:
         if self._transaction is not None:
             raise ValueError("a rewrite has its own transactions: call it without within()")
-        rewrite = Rewrite(self._type, self._indexes, function, old_class, remove, converter)
-        return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
+        return Rewrite(self._type, self._indexes, function, old_class, remove, converter)
 
     def _refuse_bypass(self) -> None:
         """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
@@ -547,6 +556,26 @@ class AsyncSelection(Generic[Row]):
         with bulk.reporting():
             await bulk.run()
         return bulk.done
+
+    async def rewrite(self, function: Callable[[Row], Row | Awaitable[Row]]) -> int:
+        """Replace each row by the function's result, in many small transactions. Returns the number of rows.
+
+        Each call changes the rows that are selected then, so let the function take them out of the selection. A row
+        that leaves it meanwhile stays as it is. A later error raises PartlyStored, which tells how many are changed.
+        """
+        require_function(function)
+        bulk = self._bulk_rewrite(function)
+        with bulk.reporting():
+            await bulk.run()
+        return bulk.done
+
+    def _bulk_rewrite(
+        self, function: Callable[[Row], Any] | None, wrap: Wrap | None = None, converter: Converter | None = None
+    ) -> BulkRewrite[Row]:
+        if not (self._query.tests or self._query.functions):
+            raise ValueError("the selection has no condition: to change all rows, call the collection's rewrite()")
+        rewrite = self._rows._new_rewrite(function, None, (), converter)
+        return BulkRewrite(self._rows, self._lookup(wrap, is_ordered=False), rewrite)
 
     def _bulk_delete(self, wrap: Wrap | None = None) -> BulkDelete[Row]:
         if not (self._query.tests or self._query.functions):

@@ -16,6 +16,7 @@ from ostraka.client.collections.bulk import BulkWrite
 from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.keywords import RangeKeywords
 from ostraka.client.collections.many_keys import key_list
+from ostraka.client.collections.rewrite import Converter, require_function
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking, unwrap
@@ -37,6 +38,15 @@ class _CallingThread:
 
     def wrap(self, function: Callable[[Any], Any] | None) -> Callable[[Any], Any] | None:
         return None if function is None else partial(self._call, function)
+
+    def for_rewrite(
+        self, function: Callable[[Any], Any] | None
+    ) -> tuple[Callable[[Any], Any] | None, Converter | None]:
+        """The function and the converter with which a rewrite calls this function in the waiting thread."""
+        if function is None or may_run_handler():  # Validators could hide the error of a signal's handler.
+            return self.wrap(function), None
+        # The threads take turns once for each step, not for each row.
+        return partial(_call_directly, function), self.wrap(_without_loop)
 
     async def _call(self, function: Callable[[Any], Any], argument: Any) -> Any:
         self._calls.put_nowait(partial(function, argument))
@@ -151,6 +161,21 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         bulk = self._wrapped._bulk_delete(wrap)
         with bulk.reporting():
             (run if wrap else self._thread.wait)(bulk.run())
+        return bulk.done
+
+    def rewrite(self, function: Callable[[Row], Row]) -> int:
+        """Replace each row by the function's result, in many small transactions. Returns the number of rows.
+
+        Each call changes the rows that are selected then, so let the function take them out of the selection. A row
+        that leaves it meanwhile stays as it is. A later error raises PartlyStored, which tells how many are changed.
+        The function runs in this thread, so it may block and use the client.
+        """
+        require_function(function)
+        caller = _CallingThread(self._thread)
+        awaitable, converter = caller.for_rewrite(function)
+        bulk = self._wrapped._bulk_rewrite(awaitable, caller.wrap, converter)
+        with bulk.reporting():
+            caller.serve(bulk.run())
         return bulk.done
 
     def _runner(self) -> tuple[_Runner, Wrap | None]:
@@ -327,10 +352,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Both functions run in this thread, so they may block and use the client.
         """
         caller = _CallingThread(self._thread)
-        if function is None or may_run_handler():  # Validators could hide the error of a signal's handler.
-            converter, awaitable = None, caller.wrap(function)
-        else:  # The threads take turns once for each step, not for each row.
-            converter, awaitable = caller.wrap(_without_loop), partial(_call_directly, function)
+        awaitable, converter = caller.for_rewrite(function)
         return caller.serve(
             self._wrapped._rewrite(name, awaitable, old_class, remove, caller.wrap(progress), converter)
         )

@@ -1,4 +1,4 @@
-"""`put_many`, `insert_many` and `delete_many`: the effect of a loop, with many rows in each transaction.
+"""`put_many`, `insert_many` and the changes of selections: the effect of a loop, with many rows in each transaction.
 
 One batch is in memory, and batches are committed in order. So after an error, one number tells how far the call came.
 
@@ -17,13 +17,15 @@ from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import key_as_text
 from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.ranges import PairScan
+from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import EncodedRow, Row, RowType
 from ostraka.client.collections.scanning import Found
 from ostraka.client.collections.steps import STEP_BYTES, in_parts
 from ostraka.client.collections.zones import ZoneMismatch
 from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
-from ostraka.errors import AlreadyExists, NotExecuted, PartlyDeleted, PartlyStored, TooLarge
+from ostraka.errors import AlreadyExists, NotExecuted, OutcomeUnknown, PartlyDeleted, PartlyStored, TooLarge
+from ostraka.system.signals import is_from_signal
 
 if TYPE_CHECKING:
     from ostraka.client.collections.asynchronous import AsyncCollection
@@ -131,14 +133,12 @@ class BulkWrite(_Bulk, Generic[Row]):
         return f"{'put_many' if self._replaces else 'insert_many'} has stored the first {done} rows, and {rest}"
 
 
-class BulkDelete(_Bulk, Generic[Row]):
-    """One call of `delete_many`, or of a selection's `delete`.
+class _SelectionChange(_Bulk, Generic[Row]):
+    """One call that changes each row of a selection.
 
     The rows are chosen at one revision. So the call ends although other programs add rows, and it misses no row that
     moves within the selection. Each transaction reads only its own rows, so new rows cause no conflicts.
     """
-
-    _error = PartlyDeleted
 
     def __init__(self, collection: AsyncCollection[Row], lookup: Lookup[Row]) -> None:
         super().__init__(collection._indexes, collection._change, commits=collection._transaction is None)
@@ -146,64 +146,110 @@ class BulkDelete(_Bulk, Generic[Row]):
         self._lookup: Final = lookup
         self._filter: Final = lookup.filter
         self._plan: Final = lookup.plan
-        self._chosen: Final[list[tuple[bytes, bytes]]] = []  # The encoded key and the JSON of each row in a commit.
-        self._has_warned = False
 
     async def run(self) -> None:
-        """Delete the selected rows."""
+        """Change the selected rows."""
         while True:
             before = self.done
             try:
-                return await self._delete_scanned(await self._lookup.scanner.open_checked(None, BATCH_READS))
-            except SnapshotCompacted:  # A new scan finds only the rows that are left.
+                return await self._change_scanned(await self._lookup.scanner.open_checked(None, BATCH_READS))
+            except SnapshotCompacted:  # A new scan finds the rows that are left.
                 if not self._commits or self.done == before:
                     raise
 
-    async def _delete_scanned(self, scan: PairScan) -> None:
+    async def _change_scanned(self, scan: PairScan) -> None:
         while pairs := await scan.take(BATCH_READS):
             if found := await self._filter.candidates(pairs):
-                await in_parts(self._delete, found)
+                await in_parts(self._change_part, found)
 
-    async def _delete(self, found: Sequence[Found]) -> None:
+    async def _change_part(self, found: Sequence[Found]) -> None:
         self._taken = self.done + len(found)
         rows = [(row.key.removeprefix(self._indexes.row_prefix), None) for row in found]
         try:
             self.done += await self._commit(found, rows)
-        except (NotExecuted, ValueError):
-            self._taken = self.done
+        except Exception as error:
+            if not (isinstance(error, OutcomeUnknown) or is_from_signal(error)):
+                self._taken = self.done
             raise
         self._taken = self.done
 
     async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
-        while True:
-            self._chosen.clear()
-            try:
-                return int(await self._change(partial(self._write, found), rows))
-            except TooLarge:
-                if len(found) > 1 or not self._commits or not self._chosen:
-                    raise
-            if await delete_in_steps(self._collection._client, self._indexes, *self._chosen[-1]):
-                return 1
+        """Change these rows in one transaction, and return their number. `rows`: for `Change`."""
+        raise NotImplementedError
 
-    async def _write(self, found: Sequence[Found], t: RowTransaction) -> int:
-        schema = await self._indexes.checked_schema(t)
-        if self._plan.index is not None:
-            await self._remove_stale_entries(t, found)
+    async def _still_selected(self, t: RowTransaction, found: Sequence[Found]) -> dict[bytes, bytes]:
+        """The current JSON of those rows that belong to the selection in this transaction, by their keys."""
         reader = self._collection._reader_in(t)
-        deleted = 0
+        selected = {}
         for scanned in found:
             key = scanned.key
-            if (row := await t.value(key)) is None:
+            if key in selected or (row := await t.value(key)) is None:
                 continue
             is_selected = await self._filter.is_selected(reader, t, key, row, is_deletion=True)
             if is_selected and self._plan.query.functions and row != scanned.data:
                 # A function may use the program's transaction, which is locked here. So a changed row stays in it.
                 is_selected = self._commits and all(await self._filter.accepts([(await reader.row(key, row))[0]]))
             if is_selected:
-                self._chosen.append((key.removeprefix(self._indexes.row_prefix), row))
+                selected[key] = row
+        return selected
+
+
+class BulkRewrite(_SelectionChange[Row]):
+    """One call of a selection's `rewrite`."""
+
+    _error = PartlyStored
+
+    def __init__(self, collection: AsyncCollection[Row], lookup: Lookup[Row], rewrite: Rewrite[Row]) -> None:
+        super().__init__(collection, lookup)
+        self._rewrite: Final = rewrite
+        # The rewritten rows that are still selected. Another item of their list, or a new scan, may find them again.
+        self._finished: Final[set[bytes]] = set()
+
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
+        async def write(t: RowTransaction) -> dict[bytes, bool]:
+            keys = await self._still_selected(t, [row for row in found if row.key not in self._finished])
+            await self._rewrite.replace(t, [pair for key in keys if (pair := t.pairs[key]) is not None])
+            is_selected = partial(self._filter.is_selected, self._collection._reader_in(t), t)
+            return {key: await is_selected(key, await t.value(key) or b"") for key in keys}
+
+        rewritten: dict[bytes, bool] = await self._change(write, rows)
+        self._finished.update(key for key, is_selected in rewritten.items() if is_selected)
+        return len(rewritten)
+
+    def _report(self, done: int, uncertain: int) -> str:
+        rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
+        return f"rewrite has stored {done} rows, and {rest}"
+
+
+class BulkDelete(_SelectionChange[Row]):
+    """One call of `delete_many`, or of a selection's `delete`."""
+
+    _error = PartlyDeleted
+    _has_warned = False
+
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
+        selected: dict[bytes, bytes] = {}
+
+        async def write(t: RowTransaction) -> None:
+            nonlocal selected
+            schema = await self._indexes.checked_schema(t)
+            if self._plan.index is not None:
+                await self._remove_stale_entries(t, found)
+            selected = await self._still_selected(t, found)
+            for key in selected:
                 await self._indexes.write_row(t, key.removeprefix(self._indexes.row_prefix), None, schema)
-                deleted += 1
-        return deleted
+
+        while True:
+            try:
+                await self._change(write, rows)
+                return len(selected)
+            except TooLarge:
+                if len(found) > 1 or not self._commits or not selected:
+                    raise
+            key, row = selected.popitem()
+            encoded = key.removeprefix(self._indexes.row_prefix)
+            if await delete_in_steps(self._collection._client, self._indexes, encoded, row):
+                return 1
 
     async def _remove_stale_entries(self, t: RowTransaction, found: Sequence[Found]) -> None:
         """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""

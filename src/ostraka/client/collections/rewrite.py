@@ -36,7 +36,7 @@ class RewriteProgress(msgspec.Struct, frozen=True):
 
 
 class Rewrite(Generic[Row]):
-    """One call of `AsyncCollection.rewrite`, which describes the arguments."""
+    """One call of `AsyncCollection.rewrite`, which describes the arguments. A selection uses only `replace`."""
 
     def __init__(
         self,
@@ -89,31 +89,33 @@ class Rewrite(Generic[Row]):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix
         pairs, is_last = await self._indexes.rows.next_step(t, prefix + progress.after.encode(), count)
-        convert = partial(self._convert, pairs, indexed, progress)
+        await self.replace(t, pairs, f" Its next call continues after {progress.rows} rows.")
+        after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
+        progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
+        t.set(key, msgspec.json.encode(progress))
+        return progress
+
+    async def replace(self, t: RowTransaction, pairs: Sequence[KeyValue], advice: str = "") -> None:
+        """Write the function's results for these rows. An error gets a note with its row, and with the advice."""
+        convert = partial(self._convert, pairs, (await self._indexes.schema(t)).indexed, advice)
         converted = await (convert() if self._converter is None else self._converter(convert))
         schema = None
         for pair, data in zip(pairs, converted, strict=True):
             if data != pair.value:
                 try:
                     schema = schema or await self._indexes.checked_schema(t)
-                    await self._indexes.write_row(t, pair.key.removeprefix(prefix), data, schema)
+                    await self._indexes.write_row(t, pair.key.removeprefix(self._indexes.row_prefix), data, schema)
                 except Exception as error:
-                    _note_stop(error, pair, progress)
+                    _note_stop(error, pair, advice)
                     raise
-        after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
-        progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
-        t.set(key, msgspec.json.encode(progress))
-        return progress
 
-    async def _convert(
-        self, pairs: Sequence[KeyValue], indexed: Sequence[KeyField], progress: RewriteProgress
-    ) -> list[bytes]:
+    async def _convert(self, pairs: Sequence[KeyValue], indexed: Sequence[KeyField], advice: str) -> list[bytes]:
         converted = []
         for pair in pairs:
             try:
                 converted.append(await self._new_json(pair, indexed))
             except Exception as error:
-                _note_stop(error, pair, progress)
+                _note_stop(error, pair, advice)
                 raise
         return converted
 
@@ -135,8 +137,13 @@ class Rewrite(Generic[Row]):
         return msgspec.json.encode(kept)
 
 
-def _note_stop(error: Exception, pair: KeyValue, progress: RewriteProgress) -> None:
-    error.add_note(f"The rewrite stopped at {pair.key!r}. Its next call continues after {progress.rows} rows.")
+def require_function(function: object) -> None:
+    if not callable(function):
+        raise TypeError("the rewrite of a selection takes a function, and no name: where(slug=None).rewrite(function)")
+
+
+def _note_stop(error: Exception, pair: KeyValue, advice: str) -> None:
+    error.add_note(f"The rewrite stopped at {pair.key!r}.{advice}")
 
 
 def _stored_names(row_class: type) -> set[str]:

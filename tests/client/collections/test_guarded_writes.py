@@ -55,7 +55,7 @@ def run(request):
             users = users_of(client)
             for number in range(4):
                 await users.put(User(number, f"{number}@x", tags=["a", "b"]))
-            assert users._guarded.assumed is not None
+            assert users._core._guarded.assumed is not None
             await scenario(client, users)
 
     return lambda scenario: simulate(program(scenario))

@@ -1,6 +1,7 @@
 """Collections: typed rows with indexes, built on transactions. docs/reference/collection-format.md has their keys.
 
 - `asynchronous`  the methods of a collection, for asyncio; `blocking` has them for threads;
+- `core`          the state of a collection, for the modules below; `operations` prepares the calls of both clients;
 - `indexes`       the writes of rows, by the stored `schema`, with the `entries` of their indexes;
 - `index_builds`  the building and removal of indexes; `steps` reads the rows for each step of such long changes;
 - `reading`       rows that another version of their class has written;

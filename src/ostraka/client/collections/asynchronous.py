@@ -6,55 +6,38 @@ way in which the row's class serializes it.
 
 from __future__ import annotations
 
-import asyncio
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import date, timedelta
-from decimal import Decimal
-from enum import Enum
 from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
-from uuid import UUID
 
 from ostraka.client.awaited import awaited_in
-from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite
+from ostraka.client.collections.bulk import BulkWrite
 from ostraka.client.collections.constraints import require_enforced
-from ostraka.client.collections.decoding import Projection
+from ostraka.client.collections.core import CollectionCore, RowKey
 from ostraka.client.collections.drop import drop
 from ostraka.client.collections.entries import Changes
-from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.following import AsyncFollower
-from ostraka.client.collections.guarded_writes import GuardedWrites
-from ostraka.client.collections.index_builds import begin_drop, build_step, drop_step
+from ostraka.client.collections.index_builds import begin_drop, drop_step
 from ostraka.client.collections.indexes import Indexes
-from ostraka.client.collections.keys import KeyField, shortened
+from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.keywords import RangeKeywords
-from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.many_keys import key_list, read_rows
-from ostraka.client.collections.planner import Plan, Planner, Query
-from ostraka.client.collections.ranges import spellings
-from ostraka.client.collections.reading import RowReader
-from ostraka.client.collections.rewrite import Converter, Rewrite, require_function
+from ostraka.client.collections.operations import SelectionCore, bulk_write, range_deletion, range_lookup, rewrite_rows
+from ostraka.client.collections.planner import Query
+from ostraka.client.collections.rewrite import require_function
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import Names, Row, RowType
-from ostraka.client.collections.schema import IndexSchema, SchemaPairs
+from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
-from ostraka.client.collections.zones import ZoneCheck
-from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
-from ostraka.client.layers import LayerClient, calls_of
-from ostraka.client.row_transaction import RowTransaction, read_only, rows_in, transact_rows
-from ostraka.client.transactional import is_in_function
+from ostraka.client.layers import LayerClient
+from ostraka.client.row_transaction import RowTransaction, read_only, transact_rows
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.watch import Bookmark
-from ostraka.errors import AlreadyExists, Conflict, Refused, TooLarge
-from ostraka.model import key_layouts
+from ostraka.errors import AlreadyExists, TooLarge
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.rules import ValueRule
-
-FieldValue = str | int | float | Decimal | date | timedelta | UUID | Enum | None
-RowKey = FieldValue | tuple[FieldValue, ...]
-"""The value of a field, or those of several fields."""
 
 
 @dataclass(frozen=True)
@@ -77,10 +60,10 @@ class Page(Generic[Row]):
     cursor: str | None
 
 
-_awaited: Final = awaited_in(lambda collection, _: collection._transaction)
-_awaited_selection: Final = awaited_in(lambda selection, _: selection._rows._transaction)
-_awaited_read: Final = awaited_in(lambda collection, _: collection._transaction, is_read=True)
-_awaited_selection_read: Final = awaited_in(lambda selection, _: selection._rows._transaction, is_read=True)
+_awaited: Final = awaited_in(lambda collection, _: core_of(collection).transaction)
+_awaited_selection: Final = awaited_in(lambda selection, _: _transaction_of(selection))
+_awaited_read: Final = awaited_in(lambda collection, _: core_of(collection).transaction, is_read=True)
+_awaited_selection_read: Final = awaited_in(lambda selection, _: _transaction_of(selection), is_read=True)
 
 
 class AsyncCollection(Generic[Row]):
@@ -110,32 +93,21 @@ class AsyncCollection(Generic[Row]):
             IndexSchema(self._type.key_fields(_names_of(index)), isinstance(index, Unique)) for index in indexes
         ]
         self._indexes: Final = Indexes(client, name, self._type, declared)
-        self._planner: Final = Planner(self._type, self._indexes)
-        self._guarded: Final = GuardedWrites(client)
-        self._building = asyncio.Lock()
-        self._zones: Final = ZoneCheck(client, self._indexes.row_prefix)
-        self._transaction: RowTransaction | None = None
-        self._reader = self._reader_in(None)
-        forks.register(self)
-
-    def _after_fork(self) -> None:
-        self._building = asyncio.Lock()
+        self._core = CollectionCore(client, self._type, self._indexes)
 
     def within(self, transaction: AsyncTransaction) -> Self:
         """This collection in a transaction of the same client: `await orders.within(t).put(order)`."""
-        t = rows_in(transaction)
-        if not t.belongs_to(self._client):
-            raise ValueError("the transaction belongs to another client than the collection: use one client for both")
         bound = copy.copy(self)
-        bound._transaction, bound._reader = t, self._reader_in(t)
+        bound._core = self._core.within(transaction)  # noqa: SLF001 - an object of this class.
         return bound
 
     @_awaited_read
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
-        for encoded in self._spellings(key):
-            if (pair := await (self._transaction or self._client).get(self._indexes.row_prefix + encoded)) is not None:
-                return (await self._reader.row(pair.key, pair.value))[0]
+        for encoded in self._core.spellings(key):
+            pair = await (self._core.transaction or self._client).get(self._indexes.row_prefix + encoded)
+            if pair is not None:
+                return (await self._core.reader.row(pair.key, pair.value))[0]
         if not self._indexes.is_key_checked:
             # In the program's transaction, these reads would cause conflicts.
             await self._indexes.check_lookup(read_only(self._client))
@@ -144,7 +116,7 @@ class AsyncCollection(Generic[Row]):
     @_awaited_read
     async def get_many(self, keys: Iterable[RowKey]) -> list[Row | None]:
         """The rows with these keys, in their order, all at one revision. A missing row is None."""
-        return await read_rows(self._reader, [self._spellings(key) for key in key_list(keys)])
+        return await read_rows(self._core.reader, [self._core.spellings(key) for key in key_list(keys)])
 
     @_awaited
     async def put(self, row: Row) -> None:
@@ -160,7 +132,7 @@ class AsyncCollection(Generic[Row]):
                 replacements[stored] = replacing(stored)
             await self._indexes.write_row(t, key, replacements[stored])
 
-        await self._change_row(put, key, data)
+        await self._core.change_row(put, key, data)
 
     @_awaited
     async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
@@ -168,7 +140,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         """
-        return await self._write_many(rows, self._bulk_write(replaces=True))
+        return await self._write_many(rows, bulk_write(self._core, replaces=True))
 
     @_awaited
     async def insert_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
@@ -176,7 +148,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         """
-        return await self._write_many(rows, self._bulk_write(replaces=False))
+        return await self._write_many(rows, bulk_write(self._core, replaces=False))
 
     async def _write_many(self, rows: Iterable[Row] | AsyncIterable[Row], bulk: BulkWrite[Row]) -> int:
         source = rows if isinstance(rows, AsyncIterable) else _asynchronous(iter(rows))
@@ -191,10 +163,6 @@ class AsyncCollection(Generic[Row]):
             await bulk.flush()
         return bulk.done
 
-    def _bulk_write(self, replaces: bool) -> BulkWrite[Row]:
-        self._refuse_bypass()
-        return BulkWrite(self._type, self._indexes, self._change, commits=self._transaction is None, replaces=replaces)
-
     @_awaited
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
@@ -207,7 +175,7 @@ class AsyncCollection(Generic[Row]):
                 raise AlreadyExists(f"{self.name} has the row {given} already: use put() to replace it")
             await self._indexes.write_row(t, key, data)
 
-        await self._change_row(insert, key, data, is_new=True)
+        await self._core.change_row(insert, key, data, is_new=True)
 
     @_awaited
     async def update(self, key: RowKey, /, **fields: Any) -> Row | None:
@@ -221,7 +189,7 @@ class AsyncCollection(Generic[Row]):
         self._type.require_fields(fields)
         if not fields:
             return await self.get(key)
-        spellings = self._spellings(key)
+        spellings = self._core.spellings(key)
         results: dict[tuple[bytes, int], tuple[Row, bytes]] = {}  # As in `put`, for a stored row and a schema.
 
         async def update(t: Changes) -> Row | None:
@@ -235,16 +203,16 @@ class AsyncCollection(Generic[Row]):
             await self._indexes.write_row(t, encoded, data)
             return row
 
-        return await self._change_row(update, spellings[0])
+        return await self._core.change_row(update, spellings[0])
 
     async def _updated(
         self, t: Changes, key: bytes, stored: bytes, fields: Mapping[str, Any], spellings: Sequence[bytes]
     ) -> tuple[Row, bytes]:
         """A stored row with these fields, and its JSON."""
-        if self._transaction is None:
+        if self._core.transaction is None:
             row, _ = await self._indexes.decode(t, key, stored)
         else:  # The reader keeps a varying default that the program's transaction has already seen.
-            row, _ = await self._reader.row(key, stored)
+            row, _ = await self._core.reader.row(key, stored)
         new_key, data = self._type.updated(row, fields, stored)
         if new_key not in spellings:
             names = ", ".join(self._type.key_names)
@@ -255,7 +223,7 @@ class AsyncCollection(Generic[Row]):
     @_awaited
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
-        spellings = self._spellings(key)
+        spellings = self._core.spellings(key)
         chosen: list[tuple[bytes, bytes, Row]] = []
 
         async def delete(t: Changes) -> Row | None:
@@ -270,9 +238,9 @@ class AsyncCollection(Generic[Row]):
 
         while True:
             try:
-                return await self._change_row(delete, spellings[0])
+                return await self._core.change_row(delete, spellings[0])
             except TooLarge:
-                if not chosen or self._transaction is not None:
+                if not chosen or self._core.transaction is not None:
                     raise
             encoded, stored, row = chosen.pop()
             await to_loop()
@@ -296,14 +264,10 @@ class AsyncCollection(Generic[Row]):
         error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
-        bulk = self._bulk_delete(selection)
+        bulk = range_deletion(self._core, selection)
         with bulk.reporting():
             await bulk.run()
         return bulk.done
-
-    def _bulk_delete(self, keywords: RangeKeywords) -> BulkDelete[Row]:
-        self._refuse_bypass()
-        return BulkDelete(self, Lookup(self, self._planner.plan_range(keywords, deletes=True)))
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
         """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
@@ -311,34 +275,32 @@ class AsyncCollection(Generic[Row]):
         A keyword gives a field a value, or a condition such as `between` or `one_of`. A dict does that for paths, as in
         `{"lines.sku": "A-17"}`. A function gets a row, and returns True to select it. Raises TypeError or ValueError.
         """
-        return AsyncSelection(self, Query().where(self._type, (*conditions, fields)))
+        return AsyncSelection(self._core, Query().where(self._type, (*conditions, fields)))
 
     @_awaited_read
     async def find(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> list[Row]:
         """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
-        return [row async for rows in self.where(*conditions, **fields)._lookup().batches() for row in rows]
+        lookup = selection_core_of(self.where(*conditions, **fields)).lookup()
+        return [row async for rows in lookup.batches() for row in rows]
 
     @_awaited_read
     async def count(self, **selection: Unpack[RangeKeywords]) -> int:
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
-        return await self._lookup(selection).count()
+        return await range_lookup(self._core, selection).count()
 
     async def scan(self, **selection: Unpack[RangeKeywords]) -> AsyncIterator[Row]:
         """The rows of a range in order, all at one revision. Iterate with `async for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        async for rows in self._lookup(selection).batches():
+        async for rows in range_lookup(self._core, selection).batches():
             for row in rows:
                 yield row
 
     @_awaited_read
     async def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
-        return Page(*await self._lookup(selection).page(limit, cursor))
-
-    def _lookup(self, keywords: RangeKeywords) -> Lookup[Row]:
-        return Lookup(self, self._planner.plan_range(keywords))
+        return Page(*await range_lookup(self._core, selection).page(limit, cursor))
 
     @overload
     def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> AsyncRowWatch[RowChange[Row]]: ...
@@ -350,8 +312,8 @@ class AsyncCollection(Generic[Row]):
         `bookmarks`: also return a `Bookmark` from time to time.
         """
         prefix = self._indexes.row_prefix
-        events = self._client.watch(prefix=prefix, start_revision=start_revision, prev_kv=True, bookmarks=bookmarks)  # type: ignore[call-overload]
-        return AsyncRowWatch(events, self._reader_in(None))
+        events = self._client.watch(prefix=prefix, start_revision=start_revision, prev_kv=True, bookmarks=bookmarks)
+        return AsyncRowWatch(events, self._core.reader_in(None))
 
     def follow(self, position: str | None = None) -> AsyncFollower[Row]:
         """The existing rows, and then each change, in batches. `position`: continue after the item that had it.
@@ -359,14 +321,14 @@ class AsyncCollection(Generic[Row]):
         A `Restart` comes first, and again if the changes after the position are lost: then discard your rows.
         It is never part of a transaction. Raises ValueError at a row that does not fit the class.
         """
-        return AsyncFollower(self._reader_in(None), position)
+        return AsyncFollower(self._core.reader_in(None), position)
 
     async def drop(self) -> None:
         """Remove the collection with its rows, indexes and schema. A later write begins a new one.
 
         An error may leave some rows of a large collection, with their indexes: call it again.
         """
-        if self._transaction is not None:
+        if self._core.transaction is not None:
             raise ValueError("drop() can't be part of a transaction: call it without within()")
         await drop(self._client, self._indexes)
 
@@ -375,11 +337,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises Refused if existing rows don't allow an index.
         """
-        await to_loop()
-        async with self._building:
-            for index in self._indexes.declared:
-                while not await transact_rows(self._client, build_step, self._indexes, index):
-                    pass
+        await self._core.build_indexes()
 
     async def drop_index(self, index: Names | Unique) -> None:
         """Remove an index, in many small transactions. A program that still declares it builds it again."""
@@ -403,118 +361,35 @@ class AsyncCollection(Generic[Row]):
         A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
         gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
         """
-        return await self._rewrite(name, function, old_class, remove, progress)
-
-    async def _rewrite(
-        self,
-        name: str,
-        function: Callable[[Any], Row | Awaitable[Row]] | None,
-        old_class: type | None,
-        remove: Sequence[str],
-        progress: Callable[[int], object] | None,
-        converter: Converter | None = None,
-    ) -> int:
-        if not isinstance(name, str) or not name:
-            raise TypeError('a rewrite needs a name, under which its progress is stored: rewrite("add-tax", function)')
-        rewrite = self._new_rewrite(function, old_class, remove, converter)
-        return await rewrite.run(self._client, self.name.encode() + key_layouts.REWRITES + name.encode(), progress)
-
-    def _new_rewrite(
-        self,
-        function: Callable[[Any], Any] | None,
-        old_class: type | None,
-        remove: Sequence[str],
-        converter: Converter | None,
-    ) -> Rewrite[Row]:
-        if self._transaction is not None:
-            raise ValueError("a rewrite has its own transactions: call it without within()")
-        return Rewrite(self._type, self._indexes, function, old_class, remove, converter)
-
-    def _refuse_bypass(self) -> None:
-        """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
-        if self._transaction is None and is_in_function(calls_of(self._client)):
-            raise Refused(
-                f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
-                "add .within(t). If it must survive a rollback, make it after the function"
-            )
-
-    def _reader_in(self, t: RowTransaction | None) -> RowReader[Row]:
-        return RowReader(self._client, self._type, self._indexes, t)
-
-    def _spellings(self, key: RowKey) -> list[bytes]:
-        fields = [self._type.searched[field.name] for field in self._type.key]
-        return [*map(shortened, spellings(fields, key, len(fields)))]
-
-    async def _change_row(
-        self,
-        change: Callable[[Changes], Awaitable[Result]],
-        key: bytes,
-        data: bytes | None = None,
-        is_new: bool = False,
-    ) -> Result:
-        """Run a change of one row: as a guarded write if possible, or else as `_change` does. It may begin inline."""
-        if self._transaction is not None:
-            await to_loop()
-            return await self._change(change, [(key, data)])
-        self._refuse_bypass()
-        if guarded := await self._guarded.attempt(change, self._indexes.row_prefix + key, is_new):
-            return guarded[0]
-
-        async def with_schema(t: RowTransaction) -> tuple[Result, SchemaPairs | None]:
-            return await change(t), await self._indexes.lasting(t)
-
-        result, self._guarded.assumed = await self._change(with_schema, [(key, data)])
-        return result
-
-    async def _change(
-        self, change: Callable[[RowTransaction], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]
-    ) -> Result:
-        """Run a change of rows in a transaction. `rows`: their keys, each with its new JSON or None."""
-        adds = any(data is not None for _, data in rows)
-
-        async def run(t: RowTransaction) -> Result:
-            async with t.exclusive:
-                await self._indexes.load_for_write(t, rows)
-                for index in self._indexes.declared:
-                    if adds or not await self._indexes.is_needless(t, index):
-                        await self._require_ready(t, index)
-                return await change(t)
-
-        return await (transact_rows(self._client, run) if self._transaction is None else run(self._transaction))
-
-    async def _require_ready(self, t: RowTransaction, index: IndexSchema) -> None:
-        """Build a missing index. A small collection needs one step, which is done in this transaction."""
-        if not await build_step(t, self._indexes, index):
-            await self.build_indexes()
-            raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
+        return await rewrite_rows(self._core, name, function, old_class, remove, progress)
 
 
 class AsyncSelection(Generic[Row]):
     """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
 
-    def __init__(self, rows: AsyncCollection[Row], query: Query) -> None:
-        self._rows: Final = rows
-        self._query: Final = query
-        self._plan: Plan | None = None  # It is kept, since the work for a `one_of` would be repeated for each page.
+    def __init__(self, collection: CollectionCore[Row], query: Query) -> None:
+        self._core: Final = SelectionCore(collection, query)
 
     def __bool__(self) -> NoReturn:
         raise TypeError("a selection has no truth value, since it reads nothing yet: test first() or count()")
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
         """The rows that also fulfill these conditions: see the collection's `where`."""
-        return AsyncSelection(self._rows, self._query.where(self._rows._type, (*conditions, fields)))
+        rows = self._core.collection
+        return AsyncSelection(rows, self._core.query.where(rows.row_type, (*conditions, fields)))
 
     def order_by(self, *fields: str, reverse: bool = False) -> AsyncSelection[Row]:
         """The same rows in the order of these fields, and then of the key. None is first. `reverse` reverses all."""
-        return AsyncSelection(self._rows, self._query.order_by(self._rows._type, fields, reverse))
+        rows = self._core.collection
+        return AsyncSelection(rows, self._core.query.order_by(rows.row_type, fields, reverse))
 
     def explain(self) -> str:
         """A text that names the index, the filtered fields, and the fields by which the client sorts."""
-        return self._lookup().plan.explain()
+        return self._core.lookup().plan.explain()
 
     async def __aiter__(self) -> AsyncIterator[Row]:
         """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
-        async for rows in self._lookup().batches():
+        async for rows in self._core.lookup().batches():
             for row in rows:
                 yield row
 
@@ -523,27 +398,22 @@ class AsyncSelection(Generic[Row]):
 
         Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
         """
-        return _items_of(self._values(fields))
-
-    def _values(self, fields: Sequence[str], wrap: Wrap | None = None) -> AsyncIterator[list[tuple[Any, ...]]]:
-        projection = Projection(self._rows._type, fields)
-        wanted = projection.indexable if self._rows._transaction is None else ()
-        return Lookup(self._rows, self._rows._planner.plan(self._query, wanted=wanted), wrap).values(projection)
+        return _items_of(self._core.values(fields))
 
     @_awaited_selection_read
     async def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""
-        return await self._lookup(is_ordered=False).count()
+        return await self._core.lookup(is_ordered=False).count()
 
     @_awaited_selection_read
     async def first(self) -> Row | None:
         """The first row, or None."""
-        return next(iter((await self._lookup().page(1, None))[0]), None)
+        return next(iter((await self._core.lookup().page(1, None))[0]), None)
 
     @_awaited_selection_read
     async def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
         """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
-        return Page(*await self._lookup().page(limit, cursor, offset))
+        return Page(*await self._core.lookup().page(limit, cursor, offset))
 
     @_awaited_selection
     async def delete(self) -> int:
@@ -552,7 +422,7 @@ class AsyncSelection(Generic[Row]):
         A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
         are deleted. With `within`, it raises the errors of a transaction.
         """
-        bulk = self._bulk_delete()
+        bulk = self._core.bulk_delete()
         with bulk.reporting():
             await bulk.run()
         return bulk.done
@@ -564,36 +434,29 @@ class AsyncSelection(Generic[Row]):
         that leaves it meanwhile stays as it is. A later error raises PartlyStored, which tells how many are changed.
         """
         require_function(function)
-        bulk = self._bulk_rewrite(function)
+        bulk = self._core.bulk_rewrite(function)
         with bulk.reporting():
             await bulk.run()
         return bulk.done
-
-    def _bulk_rewrite(
-        self, function: Callable[[Row], Any] | None, wrap: Wrap | None = None, converter: Converter | None = None
-    ) -> BulkRewrite[Row]:
-        if not (self._query.tests or self._query.functions):
-            raise ValueError("the selection has no condition: to change all rows, call the collection's rewrite()")
-        rewrite = self._rows._new_rewrite(function, None, (), converter)
-        return BulkRewrite(self._rows, self._lookup(wrap, is_ordered=False), rewrite)
-
-    def _bulk_delete(self, wrap: Wrap | None = None) -> BulkDelete[Row]:
-        if not (self._query.tests or self._query.functions):
-            raise ValueError("nothing was deleted, since the selection has no condition: to remove all, call drop()")
-        self._rows._refuse_bypass()
-        return BulkDelete(self._rows, self._lookup(wrap, is_ordered=False))
-
-    def _lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:
-        if not is_ordered:
-            return Lookup(self._rows, self._rows._planner.plan(Query(self._query.tests, self._query.functions)), wrap)
-        self._plan = self._plan or self._rows._planner.plan(self._query)
-        return Lookup(self._rows, self._plan, wrap)
 
 
 async def _items_of(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
     async for batch in batches:
         for item in batch:
             yield item
+
+
+def core_of(collection: AsyncCollection[Row]) -> CollectionCore[Row]:
+    """For the blocking version. Users would take a method for a part of the public interface."""
+    return collection._core  # noqa: SLF001
+
+
+def selection_core_of(selection: AsyncSelection[Row]) -> SelectionCore[Row]:
+    return selection._core  # noqa: SLF001
+
+
+def _transaction_of(selection: AsyncSelection[Any]) -> RowTransaction | None:
+    return selection_core_of(selection).collection.transaction
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

@@ -10,12 +10,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overload
 
-from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, RowKey
+from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, core_of, selection_core_of
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
 from ostraka.client.collections.bulk import BulkWrite
+from ostraka.client.collections.core import CollectionCore, RowKey
 from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.keywords import RangeKeywords
 from ostraka.client.collections.many_keys import key_list
+from ostraka.client.collections.operations import SelectionCore, bulk_write, range_deletion, range_lookup, rewrite_rows
 from ostraka.client.collections.rewrite import Converter, require_function
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
@@ -109,6 +111,10 @@ def _rows_of(batches: AsyncIterator[list[Row]], thread: ThreadShare, run: _Runne
 class Selection(BlockingWrapper[AsyncSelection[Row]]):
     """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
 
+    @property
+    def _core(self) -> SelectionCore[Row]:
+        return selection_core_of(self._wrapped)
+
     def __bool__(self) -> bool:
         return bool(self._wrapped)
 
@@ -127,7 +133,7 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
     def __iter__(self) -> Iterator[Row]:
         """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
         run, wrap = self._runner()
-        return _rows_of(self._wrapped._lookup(wrap).batches(), self._thread, run)
+        return _rows_of(self._core.lookup(wrap).batches(), self._thread, run)
 
     def values(self, *fields: str) -> Iterator[tuple[Any, ...]]:
         """A tuple with these fields for each row: `values("owner", "amount")`. It is faster than building the rows.
@@ -135,12 +141,12 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
         """
         run, wrap = self._runner()
-        return _rows_of(self._wrapped._values(fields, wrap), self._thread, run)
+        return _rows_of(self._core.values(fields, wrap), self._thread, run)
 
     def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""
         run, wrap = self._runner()
-        return run(self._wrapped._lookup(wrap, is_ordered=False).count())
+        return run(self._core.lookup(wrap, is_ordered=False).count())
 
     def first(self) -> Row | None:
         """The first row, or None."""
@@ -149,7 +155,7 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
     def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
         """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
         run, wrap = self._runner()
-        return Page(*run(self._wrapped._lookup(wrap).page(limit, cursor, offset)))
+        return Page(*run(self._core.lookup(wrap).page(limit, cursor, offset)))
 
     def delete(self) -> int:
         """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
@@ -158,7 +164,7 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         are deleted. With `within`, it raises the errors of a transaction.
         """
         run, wrap = self._runner()
-        bulk = self._wrapped._bulk_delete(wrap)
+        bulk = self._core.bulk_delete(wrap)
         with bulk.reporting():
             (run if wrap else self._thread.wait)(bulk.run())
         return bulk.done
@@ -173,14 +179,14 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         require_function(function)
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
-        bulk = self._wrapped._bulk_rewrite(awaitable, caller.wrap, converter)
+        bulk = self._core.bulk_rewrite(awaitable, caller.wrap, converter)
         with bulk.reporting():
             caller.serve(bulk.run())
         return bulk.done
 
     def _runner(self) -> tuple[_Runner, Wrap | None]:
         """A function that runs a read, and the wrapper that lets it call the program's functions in this thread."""
-        if not self._wrapped._query.functions:
+        if not self._core.query.functions:
             return partial(_read, self._thread), None
         caller = _CallingThread(self._thread)
         return caller.serve, caller.wrap
@@ -191,6 +197,10 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     The methods raise the errors of transactions, and ValueError for a row or key that does not fit the class.
     """
+
+    @property
+    def _core(self) -> CollectionCore[Row]:
+        return core_of(self._wrapped)
 
     @property
     def name(self) -> str:
@@ -215,8 +225,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
         Raises AlreadyExists if another row has its unique values.
         """
-        self._wrapped._refuse_bypass()
-        self._wrapped._type.load(row)
+        self._core.refuse_bypass()
+        self._core.row_type.load(row)
         _read(self._thread, self._wrapped.put(row))
 
     def put_many(self, rows: Iterable[Row]) -> int:
@@ -225,7 +235,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, self._wrapped._bulk_write(replaces=True))
+        return self._write_many(rows, bulk_write(self._core, replaces=True))
 
     def insert_many(self, rows: Iterable[Row]) -> int:
         """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
@@ -233,7 +243,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, self._wrapped._bulk_write(replaces=False))
+        return self._write_many(rows, bulk_write(self._core, replaces=False))
 
     def _write_many(self, rows: Iterable[Row], bulk: BulkWrite[Row]) -> int:
         source = iter(rows)
@@ -250,8 +260,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
-        self._wrapped._refuse_bypass()
-        self._wrapped._type.load(row)
+        self._core.refuse_bypass()
+        self._core.row_type.load(row)
         _read(self._thread, self._wrapped.insert(row))
 
     def update(self, key: RowKey, /, **fields: Any) -> Row | None:
@@ -260,13 +270,13 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
         ValidationError is the `__cause__` of the ValueError.
         """
-        self._wrapped._refuse_bypass()
-        self._wrapped._type.load(fields)
+        self._core.refuse_bypass()
+        self._core.row_type.load(fields)
         return _read(self._thread, self._wrapped.update(key, **fields))
 
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
-        self._wrapped._refuse_bypass()
+        self._core.refuse_bypass()
         return _read(self._thread, self._wrapped.delete(key))
 
     def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:
@@ -277,7 +287,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
-        bulk = self._wrapped._bulk_delete(selection)
+        bulk = range_deletion(self._core, selection)
         with bulk.reporting():
             self._thread.wait(bulk.run())
         return bulk.done
@@ -306,7 +316,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        yield from _rows_of(self._wrapped._lookup(selection).batches(), self._thread, partial(_read, self._thread))
+        yield from _rows_of(range_lookup(self._core, selection).batches(), self._thread, partial(_read, self._thread))
 
     def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
@@ -354,7 +364,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
         return caller.serve(
-            self._wrapped._rewrite(name, awaitable, old_class, remove, caller.wrap(progress), converter)
+            rewrite_rows(self._core, name, awaitable, old_class, remove, caller.wrap(progress), converter)
         )
 
     build_indexes = blocking(AsyncCollection.build_indexes)

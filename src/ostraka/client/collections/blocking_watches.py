@@ -20,7 +20,7 @@ def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Result]) -> Result
     Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt
     the generators of a scan, and close them at its end.
     """
-    if may_run_handler() or asyncio._get_running_loop() is not None:
+    if may_run_handler() or asyncio._get_running_loop() is not None:  # noqa: SLF001 - it is in asyncio's `__all__`.
         return thread.wait(coroutine)
     return thread.run(coroutine)
 

@@ -11,8 +11,9 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple
+from typing import Any, ClassVar, Final, Generic, NamedTuple
 
+from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import key_as_text
 from ostraka.client.collections.lookup import Lookup
@@ -27,15 +28,12 @@ from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
 from ostraka.errors import AlreadyExists, NotExecuted, OutcomeUnknown, PartlyDeleted, PartlyStored, TooLarge
 from ostraka.system.signals import is_from_signal
 
-if TYPE_CHECKING:
-    from ostraka.client.collections.asynchronous import AsyncCollection
-
 log: Final = logging.getLogger("ostraka.client")
 
 BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, they fit the default of --max-txn-ops.
 
 Change = Callable[..., Awaitable[Any]]
-"""See `AsyncCollection._change`."""
+"""See `CollectionCore.change`."""
 
 
 class _Written(NamedTuple):
@@ -140,8 +138,8 @@ class _SelectionChange(_Bulk, Generic[Row]):
     moves within the selection. Each transaction reads only its own rows, so new rows cause no conflicts.
     """
 
-    def __init__(self, collection: AsyncCollection[Row], lookup: Lookup[Row]) -> None:
-        super().__init__(collection._indexes, collection._change, commits=collection._transaction is None)
+    def __init__(self, collection: CollectionCore[Row], lookup: Lookup[Row]) -> None:
+        super().__init__(collection.indexes, collection.change, commits=collection.transaction is None)
         self._collection: Final = collection
         self._lookup: Final = lookup
         self._filter: Final = lookup.filter
@@ -179,7 +177,7 @@ class _SelectionChange(_Bulk, Generic[Row]):
 
     async def _still_selected(self, t: RowTransaction, found: Sequence[Found]) -> dict[bytes, bytes]:
         """The current JSON of those rows that belong to the selection in this transaction, by their keys."""
-        reader = self._collection._reader_in(t)
+        reader = self._collection.reader_in(t)
         selected = {}
         for scanned in found:
             key = scanned.key
@@ -199,7 +197,7 @@ class BulkRewrite(_SelectionChange[Row]):
 
     _error = PartlyStored
 
-    def __init__(self, collection: AsyncCollection[Row], lookup: Lookup[Row], rewrite: Rewrite[Row]) -> None:
+    def __init__(self, collection: CollectionCore[Row], lookup: Lookup[Row], rewrite: Rewrite[Row]) -> None:
         super().__init__(collection, lookup)
         self._rewrite: Final = rewrite
         # The rewritten rows that are still selected. Another item of their list, or a new scan, may find them again.
@@ -209,7 +207,7 @@ class BulkRewrite(_SelectionChange[Row]):
         async def write(t: RowTransaction) -> dict[bytes, bool]:
             keys = await self._still_selected(t, [row for row in found if row.key not in self._finished])
             await self._rewrite.replace(t, [pair for key in keys if (pair := t.pairs[key]) is not None])
-            is_selected = partial(self._filter.is_selected, self._collection._reader_in(t), t)
+            is_selected = partial(self._filter.is_selected, self._collection.reader_in(t), t)
             return {key: await is_selected(key, await t.value(key) or b"") for key in keys}
 
         rewritten: dict[bytes, bool] = await self._change(write, rows)
@@ -248,7 +246,7 @@ class BulkDelete(_SelectionChange[Row]):
                     raise
             key, row = selected.popitem()
             encoded = key.removeprefix(self._indexes.row_prefix)
-            if await delete_in_steps(self._collection._client, self._indexes, encoded, row):
+            if await delete_in_steps(self._collection.client, self._indexes, encoded, row):
                 return 1
 
     async def _remove_stale_entries(self, t: RowTransaction, found: Sequence[Found]) -> None:

@@ -103,7 +103,7 @@ class FieldTest(NamedTuple):
         if self.values is not None:
             return not (NULL in self.values and self.field.may_lack_value)
         is_text = self.field.number_of or self.low.startswith(b"s")
-        return not is_text or len(self.field._classes) == 1
+        return not is_text or len(self.field.classes) == 1
 
     @property
     def fields(self) -> tuple[SearchField, ...]:
@@ -217,9 +217,10 @@ def field_test(field: SearchField, condition: Any) -> FieldTest:
     """The test for a `Condition`, or for equality with any other value. Raises TypeError or ValueError."""
     if not isinstance(condition, Condition):
         return FieldTest(field, frozenset(_spellings(field, condition)))
-    if not condition._bounds:
-        return FieldTest(field, frozenset(key for value in condition._values for key in _spellings(field, value)))
-    first, *others = [_bound_test(field, bound, condition) for bound in condition._bounds]
+    bounds, values = condition._bounds, condition._values  # noqa: SLF001 - users get this class, but not these.
+    if not bounds:
+        return FieldTest(field, frozenset(key for value in values for key in _spellings(field, value)))
+    first, *others = [_bound_test(field, bound, condition) for bound in bounds]
     if others and others[0].kinds != first.kinds:
         raise ValueError(f"the bounds of {field.name}={condition} can't be compared: give two values of one type")
     return first.joined(others[0]) if others else first

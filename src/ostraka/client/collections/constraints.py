@@ -63,10 +63,12 @@ def _table_constraints(row_class: Any) -> Iterator[_Constraint]:
         declared = [*table.constraints, *table.indexes, *of_columns]
         fields = {column.name: name for name, column in row_class.__mapper__.columns.items()}
     for constraint in declared:
-        if isinstance(constraint, sql.CheckConstraint) and not constraint._type_bound:  # Such as that of an enum.
+        # A check that belongs to a type, such as that of an enum, does not count.
+        if isinstance(constraint, sql.CheckConstraint) and not constraint._type_bound:  # noqa: SLF001
             yield _Constraint(None)
         elif isinstance(constraint, sql.UniqueConstraint) or (isinstance(constraint, sql.Index) and constraint.unique):
-            parts = getattr(constraint, "expressions", None) or constraint.columns or constraint._pending_colargs
+            parts = getattr(constraint, "expressions", None) or constraint.columns
+            parts = parts or constraint._pending_colargs  # noqa: SLF001 - SQLAlchemy has no public name for them.
             columns = [part.name if isinstance(part, sql.Column) else str(part) for part in parts]
             names = [fields[column] for column in columns] if fields.keys() >= set(columns) else None
             options = constraint.dialect_kwargs

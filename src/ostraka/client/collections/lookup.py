@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
+from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.decoding import Projection, RowDecoder
 from ostraka.client.collections.filtering import RowFilter, Wrap
 from ostraka.client.collections.paging import Pager
@@ -16,9 +17,6 @@ from ostraka.client.collections.planner import Plan
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.scanning import Found, Scanner
 from ostraka.client.collections.sorting import TooManyToSort, sorted_rows
-
-if TYPE_CHECKING:
-    from ostraka.client.collections.asynchronous import AsyncCollection
 
 READ_ROWS: Final = 100  # Rows that are read at a time.
 READ_ENTRIES: Final = 1000  # Entries that are read at a time, if their rows are not needed.
@@ -29,13 +27,13 @@ Item = TypeVar("Item")
 class Lookup(Generic[Row]):
     """One call that reads a selection."""
 
-    def __init__(self, collection: AsyncCollection[Row], plan: Plan, wrap: Wrap | None = None) -> None:
+    def __init__(self, collection: CollectionCore[Row], plan: Plan, wrap: Wrap | None = None) -> None:
         self._collection: Final = collection
         self._wrap: Final = wrap
         self.plan: Final = plan
         self.scanner: Final = Scanner(collection, plan, READ_ROWS)
-        self.filter: Final = RowFilter(self.scanner, collection._reader, wrap)
-        self._decoder: Final = RowDecoder(self.scanner, self.filter, collection._reader, collection._type)
+        self.filter: Final = RowFilter(self.scanner, collection.reader, wrap)
+        self.decoder: Final = RowDecoder(self.scanner, self.filter, collection.reader, collection.row_type)
 
     async def count(self) -> int:
         if self.plan.is_filtered:
@@ -45,21 +43,23 @@ class Lookup(Generic[Row]):
     async def page(self, limit: int, cursor: str | None, offset: int = 0) -> tuple[list[Row], str | None]:
         """Some rows, and the cursor after them."""
         found, cursor = await Pager(self.scanner, self.filter).page(limit, cursor, offset)
-        return [row async for rows in self._decoder.decoded(found) for row in rows], cursor
+        return [row async for rows in self.decoder.decoded(found) for row in rows], cursor
 
     def batches(self) -> AsyncIterator[list[Row]]:
         """All rows, each with the transaction's changes until it is yielded."""
-        return self._batches(lambda lookup, found: lookup._decoder.decoded(found))
+        return self.converted(lambda lookup, found: lookup.decoder.decoded(found))
 
     def values(self, projection: Projection) -> AsyncIterator[list[tuple[Any, ...]]]:
         """As `batches`, for some fields of the rows."""
         plan = self.plan
         needs_rows = plan.is_filtered or plan.sorted_by or self.scanner.is_in_transaction
         if plan.index is None or needs_rows or not projection.is_in(plan.ranges):
-            return self._batches(partial(Lookup._projected, projection=projection))
+            return self.converted(partial(Lookup._projected, projection=projection))
         return self._values_in_index(projection)
 
-    async def _batches(self, convert: Callable[[Lookup[Row], list[Found]], AsyncIterator[Item]]) -> AsyncIterator[Item]:
+    async def converted(
+        self, convert: Callable[[Lookup[Row], list[Found]], AsyncIterator[Item]]
+    ) -> AsyncIterator[Item]:
         """Convert all selected rows. In a transaction, that is done one by one, since its loop may change them."""
         scanner = self.scanner
         if not self.plan.sorted_by:
@@ -73,9 +73,9 @@ class Lookup(Generic[Row]):
         try:
             places = await sorted_rows(scanner, self.filter, None, None)
         except TooManyToSort:
-            if (plan := self._collection._planner.plan(self.plan.query, avoids_sort=True)).sorted_by:
+            if (plan := self._collection.planner.plan(self.plan.query, avoids_sort=True)).sorted_by:
                 raise
-            async for item in Lookup(self._collection, plan, self._wrap)._batches(convert):
+            async for item in Lookup(self._collection, plan, self._wrap).converted(convert):
                 yield item
             return
         for first in range(0, len(places), READ_ROWS):
@@ -92,7 +92,7 @@ class Lookup(Generic[Row]):
         if not is_written and (tuples := projection.of_json([row.data or b"" for row in found])):
             yield tuples
             return
-        async for rows in self._decoder.decoded(found):
+        async for rows in self.decoder.decoded(found):
             yield projection.of_rows(rows)
 
     async def _values_in_index(self, projection: Projection) -> AsyncIterator[list[tuple[Any, ...]]]:

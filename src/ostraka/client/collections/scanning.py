@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
+from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.merging import merged
 from ostraka.client.collections.planner import Plan
 from ostraka.client.collections.ranges import PairScan, Ranges
@@ -16,9 +17,6 @@ from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction
 from ostraka.errors import Refused
-
-if TYPE_CHECKING:
-    from ostraka.client.collections.asynchronous import AsyncCollection
 
 MAX_REMEMBERED_ROWS: Final = 50_000  # Rows whose first entry a scan of a list's index keeps. Then it forgets them all.
 
@@ -37,11 +35,11 @@ class Scanner:
     t: RowTransaction
     _view: RowTransaction  # The same, without the writes that follow the scan's beginning.
 
-    def __init__(self, collection: AsyncCollection[Any], plan: Plan, batch_rows: int) -> None:
+    def __init__(self, collection: CollectionCore[Any], plan: Plan, batch_rows: int) -> None:
         self._collection: Final = collection
-        self._indexes: Final = collection._indexes
-        self._reader: Final = collection._reader
-        self._own: Final = collection._transaction
+        self._indexes: Final = collection.indexes
+        self._reader: Final = collection.reader
+        self._own: Final = collection.transaction
         self._first_entries: Final[dict[bytes, bytes]] = {}  # By the key of their row: see `_fetch_once`.
         self.name: Final = collection.name
         self.row_prefix: Final = self._indexes.row_prefix
@@ -176,7 +174,7 @@ class Scanner:
             await self._indexes.check_lookup(t)
         if plan.filters:
             await self._indexes.check_lookup(t, [test.field.stored for test in plan.filters])
-        await self._collection._zones.check(plan.ranges)
+        await self._collection.zones.check(plan.ranges)
 
     async def _reading_transaction(self) -> RowTransaction | None:
         """A transaction in which the index is complete. None: it is not, but the collection is empty."""
@@ -187,7 +185,7 @@ class Scanner:
                 if index is not None:
                     if await self._indexes.is_needless(self._own, index):
                         return None
-                    await self._collection._require_ready(self._own, index)
+                    await self._collection.require_ready(self._own, index)
             await self._indexes.schema(self._own)  # It needs a snapshot from now on.
             return self._own
         while True:

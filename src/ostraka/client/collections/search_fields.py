@@ -84,7 +84,7 @@ class SearchField:
         self._record, declared = next(iter(self._inner[0].records.items()))
         self._is_model: Final = is_model(self._record)
         self.name: Final = name
-        self._classes: Final[list[Any]] = [cls for cls in classes if cls is not NoneType]
+        self.classes: Final[list[Any]] = [cls for cls in classes if cls is not NoneType]
         self._enums: Final[list[Any]] = [cls for cls in classes if isinstance(cls, EnumType)]
         default = None
         if declared.default is not None and len(self._inner) == 1 and not parts[-1].is_shared:
@@ -109,12 +109,12 @@ class SearchField:
 
     def require_indexable(self) -> None:
         """Raise ValueError if a key or index can't have this field."""
-        if all(cls in _CONTAINERS for cls in self._classes) and (self.is_multi or not self.is_optional):
+        if all(cls in _CONTAINERS for cls in self.classes) and (self.is_multi or not self.is_optional):
             raise ValueError(
                 f'{self.name} has several values: name a key of a dict as "{self.name}.a", or give each value its own '
                 'field, and name them as ("a", "b")'
             )
-        if self.stored.path and all(fields_of(cls) and not is_model(cls) for cls in self._classes):
+        if self.stored.path and all(fields_of(cls) and not is_model(cls) for cls in self.classes):
             raise ValueError(f'{self.name} has whole records: name one of their fields, as in "{self.name}.a"')
         if self.stored.path and re.search("[/,]|:unique$", self.stored.name):  # The name is a part of each entry.
             raise ValueError(f"the name of an index can't have a slash or a comma, or end with :unique: {self.name!r}")
@@ -138,13 +138,13 @@ class SearchField:
             return None
         if type(value) is not str and _is_huge(value):
             raise ValueError(f"the search value for {self.name} is a huge {type(value).__name__}: give a smaller one")
-        if _is_record(value) and not any(cls in self._classes for cls in type(value).__mro__):
+        if _is_record(value) and not any(cls in self.classes for cls in type(value).__mro__):
             raise ValueError(
                 f"the search value for {self._row_class.__name__}.{self.name} is a whole {type(value).__name__}: "
                 f"give the value of a field, as in row.{self.name}"
             )
         try:
-            typed = self._typed(value)
+            typed = self.typed(value)
         except ValueError:  # No row has it, but it may be a bound between rows, such as "" for a date.
             return _plain(value)
         serialized = self._serialized(typed)
@@ -164,19 +164,19 @@ class SearchField:
     def can_find(self, stored: Any, is_validated: bool) -> bool:
         """True if a search can find this JSON value, or it may be an enum member of another version."""
         with suppress(ValueError):
-            typed = self._typed(stored)
+            typed = self.typed(stored)
             is_spelling = not is_validated and self._serialized(typed) == _plain(typed)  # Such as a UUID in capitals.
             return is_spelling or self.encode(typed) == self.encode_as_given(stored)
         return bool(self._enums)
 
     def rounded_up(self, bound: Any) -> Any:
         """The field's next value after a bound that is between two of them, such as noon or "2026-03" for a date."""
-        if self._classes == [real_class(date)]:
+        if self.classes == [real_class(date)]:
             if isinstance(bound, datetime) and bound.time() != time() and bound.date() < date.max:
                 return bound.date() + timedelta(days=1)
             if isinstance(bound, str) and re.fullmatch(r"\d{4}(-\d\d)?", bound):
                 return f"{bound}-01-01"[:10]
-        if self._classes == [UUID] and isinstance(bound, str):
+        if self.classes == [UUID] and isinstance(bound, str):
             return bound.replace("-", "").ljust(32, "0") if re.fullmatch("[0-9a-f-]*", bound) else bound
         return bound
 
@@ -185,10 +185,10 @@ class SearchField:
         if bound is None or _is_huge(bound):
             return False
         try:
-            typed = self._typed(self.rounded_up(bound))
+            typed = self.typed(self.rounded_up(bound))
         except ValueError:
             return False
-        if Any in self._classes:  # All other values are stored as plain text.
+        if Any in self.classes:  # All other values are stored as plain text.
             return isinstance(typed, str | int | float)
         if self.stored.kind == "json" and isinstance(typed, datetime | Decimal):  # The same holds in a union.
             return False
@@ -198,18 +198,18 @@ class SearchField:
         """The JSON type of an encoded value, and True if it is a string for the field's class, such as a date."""
         if self.number_of:
             return json_type(encoded), in_order(encoded, self.number_of) != encoded
-        patterns = (_ENCODED_FORMS[cls] for cls in self._classes if cls in _ENCODED_FORMS)
+        patterns = (_ENCODED_FORMS[cls] for cls in self.classes if cls in _ENCODED_FORMS)
         return json_type(encoded), any(pattern.match(encoded) for pattern in patterns)
 
-    def _typed(self, value: Any) -> Any:
+    def typed(self, value: Any) -> Any:
         """A search value with the declared type. Validators and constraints don't apply: `start=0` is always valid."""
-        if type(value) in self._classes or Any in self._classes:
+        if type(value) in self.classes or Any in self.classes:
             return value
         if isinstance(value, Decimal) and value and not is_in_range(value):
             raise ValueError("it is out of range")
-        if Fraction in self._classes and isinstance(text := _plain(value), str):
+        if Fraction in self.classes and isinstance(text := _plain(value), str):
             _bounded(text)
-        for kind in self._classes:
+        for kind in self.classes:
             with suppress(TypeError, ValueError, ArithmeticError, msgspec.ValidationError):
                 return _converted(value, kind)
         field, *keys = self._inner
@@ -262,7 +262,7 @@ class SearchField:
         if not self._is_model:
             return False
         with suppress(ValueError):
-            if self._dumped_alone(self._wrapped(self._typed(stored))) is not None:
+            if self._dumped_alone(self._wrapped(self.typed(stored))) is not None:
                 return False  # The usual case runs no validators.
             if self.stored.path:
                 return True

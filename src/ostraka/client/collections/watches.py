@@ -114,6 +114,6 @@ def _value_of(field: SearchField, encoded: bytes) -> Any:
     elif isinstance(value, Decimal) and value == Decimal(str(float(value))):
         value = float(value)
     with suppress(ValueError):
-        if field.encode(typed := field._typed(value)) == encoded:
+        if field.encode(typed := field.typed(value)) == encoded:
             return typed
     return value

@@ -172,7 +172,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 def pytest_collection():
     """The shop creates a client at its import. That would start a temporary database, which each test must empty."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ostraka.connecting.endpoints_for_tests", lambda client: None)
+        patch.setattr("ostraka.under_pytest.endpoints_for_tests", lambda client: None)
         return (yield)
 
 

@@ -8,10 +8,12 @@ Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NoReturn, TypedDict, Unpack
+from typing import TYPE_CHECKING, TypedDict, Unpack
+
+from ostraka import under_pytest
+from ostraka.under_pytest import note_address
 
 if TYPE_CHECKING:
     import ssl
@@ -20,14 +22,6 @@ if TYPE_CHECKING:
     from ostraka.client.durations import Seconds
 
 DatabaseAddress = str | os.PathLike[str] | Sequence[str] | None
-
-TEST_VARIABLE: Final = "PYTEST_OSTRAKA_DIRECTORY"
-"""The plugin's temporary directory, for child processes. Empty: the tests have asked for the environment's database."""
-NOTES_SUFFIX: Final = ".addresses"
-"""The file of `note_address` has the path of that directory, and this suffix. A file also works for child processes."""
-
-directory_for_tests: Callable[[], Path] | None = None
-"""Set by the pytest plugin. Its result replaces the environment's address, certificates and login."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -110,7 +104,7 @@ def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequenc
         except TypeError:
             raise TypeError(f"{address!r} is not an address: give a text, a Path, or a list of endpoints") from None
         return note_address(parse_address(text))
-    if not options.get("config") and (directory := _test_directory()):
+    if not options.get("config") and (directory := under_pytest.temporary_directory()):
         return directory
     given = environment.defaults(options.get("config"))
     target = note_address(parse_address(str(given["endpoints"])))
@@ -124,45 +118,10 @@ def _resolve(address: DatabaseAddress, options: ClientOptions) -> Path | Sequenc
     return target
 
 
-def note_address(address: Path | list[str]) -> Path | list[str]:
-    """Under pytest, tell the plugin that this test uses this address. `testing.exported` reads the notes."""
-    if directory := os.environ.get(TEST_VARIABLE):
-        import json
-
-        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]  # The last word is the test's phase.
-        line = json.dumps([test, str(address) if isinstance(address, Path) else address]) + "\n"
-        with suppress(OSError):  # A test must not fail for the sake of a warning.
-            notes = os.open(directory + NOTES_SUFFIX, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-            try:
-                os.write(notes, line.encode())
-            finally:
-                os.close(notes)
-    return address
-
-
-def endpoints_for_tests(client: AsyncClient) -> list[str] | None:
-    """Under pytest, the temporary database's endpoints, for a client without an address. Raises ConfigurationError."""
-    if (directory := _test_directory()) is None:
-        return None
+def _use_directory(client: AsyncClient, directory: Path) -> list[str]:
     from ostraka.embed.directory.clients import use_until_dropped
 
     return use_until_dropped(client, directory)
 
 
-def _test_directory() -> Path | None:
-    """The temporary database, in pytest and its child processes. Raises ConfigurationError."""
-    if directory_for_tests is not None:  # It also holds in a test that clears the environment.
-        return directory_for_tests()
-    inherited = os.environ.get(TEST_VARIABLE)
-    if inherited is None and "PYTEST_VERSION" in os.environ:  # pytest sets it before it imports any plugin.
-        refuse_without_plugin()
-    return Path(inherited) if inherited else None
-
-
-def refuse_without_plugin() -> NoReturn:
-    from ostraka.errors import ConfigurationError
-
-    raise ConfigurationError(
-        "a client without an address would use the real database, since pytest's plugin `ostraka` is disabled, has not "
-        "started or has ended: enable it, and connect from a conftest.py or a test, or give an address"
-    )
+under_pytest.use_directory = _use_directory

@@ -22,9 +22,9 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.connecting import TEST_VARIABLE
 from ostraka.errors import EventsLost, OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
+from ostraka.under_pytest import TEST_VARIABLE
 from shop.app import Order
 from shop.replica import Replica
 from tests.backup.etcd_tools import ETCD

@@ -9,8 +9,8 @@ import pytest
 
 import ostraka
 from ostraka.cli.serve.command import configure
-from ostraka.connecting import NOTES_SUFFIX, TEST_VARIABLE, note_address
 from ostraka.testing.exported import ExportedDatabases
+from ostraka.under_pytest import NOTES_SUFFIX, TEST_VARIABLE, note_address
 
 SLIPS = """
 import os, subprocess, sys

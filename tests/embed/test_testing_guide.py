@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ostraka.connecting import TEST_VARIABLE
+from ostraka.under_pytest import TEST_VARIABLE
 
 GUIDE = (Path(__file__).parents[2] / "docs/use/testing.md").read_text()
 UNITTEST = """
@@ -36,7 +36,7 @@ def test_the_line_for_unittest_leaves_the_exported_database_alone(tmp_path):
 @pytest.mark.medium
 def test_the_service_works_in_each_new_event_loop(tmp_path, monkeypatch):
     """Each `with TestClient(app)` runs the lifespan and its requests in a new loop."""
-    monkeypatch.setattr("ostraka.connecting.directory_for_tests", lambda: tmp_path)
+    monkeypatch.setattr("ostraka.under_pytest.directory_for_tests", lambda: tmp_path)
     [source] = [each for each in re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL) if "connect_async" in each]
     exec(source, service := {})
 

@@ -27,11 +27,11 @@ from ostraka.cli.serve.settings import duration_argument
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
-from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
 from ostraka.text import shell_word
+from ostraka.under_pytest import note_address
 
 DEFAULT_TIMEOUT = 5.0  # Seconds to wait for a reply.
 

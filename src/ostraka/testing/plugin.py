@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 import pytest
 
-from ostraka import connecting
+from ostraka import connecting, under_pytest
 from ostraka.testing import plain_imports
 from ostraka.testing.database import TemporaryDatabase, delete_all_keys
 from ostraka.testing.summary import Summary
@@ -56,8 +56,8 @@ def _prepare_database(config: pytest.Config) -> None:
     if uses_environment:
         _use_environment(patch)
     else:
-        patch.setattr(connecting, "directory_for_tests", database.directory)
-        patch.setenv(connecting.TEST_VARIABLE, str(database.path))
+        patch.setattr(under_pytest, "directory_for_tests", database.directory)
+        patch.setenv(under_pytest.TEST_VARIABLE, str(database.path))
         config.add_cleanup(_guard_exit_handlers)
 
 
@@ -66,13 +66,13 @@ def _summary(config: pytest.Config) -> Summary:
 
 
 def _use_environment(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(connecting, "directory_for_tests", None)
-    patch.setenv(connecting.TEST_VARIABLE, "")
+    patch.setattr(under_pytest, "directory_for_tests", None)
+    patch.setenv(under_pytest.TEST_VARIABLE, "")
 
 
 def _guard_exit_handlers() -> None:
     """Keep the tests' exit handlers from the real database. The handler that is registered last runs first."""
-    atexit.register(setattr, connecting, "directory_for_tests", connecting.refuse_without_plugin)
+    atexit.register(setattr, under_pytest, "directory_for_tests", under_pytest.refuse_without_plugin)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import pytest
 
-from ostraka.connecting import NOTES_SUFFIX
 from ostraka.errors import OstrakaError
 from ostraka.testing.database import StoredKey, TemporaryDatabase
 from ostraka.testing.exported import ExportedDatabases
+from ostraka.under_pytest import NOTES_SUFFIX
 
 TEMPORARY: Final = "ostraka: connect() used a temporary database; with --ostraka-environment, it uses the exported one"
 NAMED_TESTS: Final = 3  # A warning names at most this many.

@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from ostraka.cli.serve.places import has_data
 from ostraka.cli.serve.settings import Setting
-from ostraka.connecting import note_address
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.server.basics.config import ServerConfig
 from ostraka.text import shell_word
 from ostraka.transport.urls import DIRECTORY_PREFIXES
+from ostraka.under_pytest import note_address
 
 
 def with_exported_directory(

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from ostraka.database.cluster.members import MemberAddress
-from ostraka.database.commands import ListMembers, ListNodes, ListPlacements, Node, NodeState
+from ostraka.database.commands import ListMembers, ListNodes, ListPlacements, MemberAddress, Node, NodeState
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import Outcome

@@ -6,7 +6,8 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.database import error_messages
-from ostraka.database.cluster.members import MemberAddress, MembershipStatus, signer_id
+from ostraka.database.cluster.members import signer_id
+from ostraka.database.commands import MemberAddress, MembershipStatus
 from ostraka.database.machine import Database
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
 from tests.database.dict_table import DictTable

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ostraka.database import layout
 from ostraka.database.cluster import nodes
-from ostraka.database.cluster.members import MembershipStatus, address_of
+from ostraka.database.cluster.members import address_of
 from ostraka.database.cluster.names import BUCKET_ROWS, name_error
 from ostraka.database.commands import (
     BucketConfigured,
@@ -29,6 +29,7 @@ from ostraka.database.commands import (
     Done,
     Failure,
     KnownBuckets,
+    MembershipStatus,
     Node,
     NodeState,
     SetSessionKey,

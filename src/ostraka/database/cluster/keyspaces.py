@@ -18,7 +18,7 @@ import msgspec
 
 from ostraka.database import layout
 from ostraka.database.cluster import nodes, placement
-from ostraka.database.cluster.members import MembershipStatus, address_of
+from ostraka.database.cluster.members import address_of
 from ostraka.database.cluster.names import KEYSPACE_ROWS, name_error
 from ostraka.database.commands import (
     AddDataGroup,
@@ -34,6 +34,7 @@ from ostraka.database.commands import (
     Failure,
     Keyspace,
     KeyspaceCreated,
+    MembershipStatus,
     NodeState,
     RemoveDataGroup,
     SetReplicas,

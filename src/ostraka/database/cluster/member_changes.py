@@ -15,8 +15,7 @@ import msgspec
 
 from ostraka.database import layout
 from ostraka.database.cluster import members
-from ostraka.database.cluster.members import MembershipStatus
-from ostraka.database.commands import AddMember, ChangeMembership, encode
+from ostraka.database.commands import AddMember, ChangeMembership, MembershipStatus, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.machine import Query, Table

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from enum import IntEnum
 from hashlib import blake2b
 from typing import Final
 
@@ -26,7 +25,9 @@ from ostraka.database.commands import (
     Failure,
     InitialMembers,
     KnownMembers,
+    MemberAddress,
     MemberInfo,
+    MembershipStatus,
     MemberVersion,
     Publish,
     Registration,
@@ -37,23 +38,6 @@ from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
 from ostraka.model.machine import Table
 from ostraka.model.requests import Members as Configuration
-
-
-class MembershipStatus(IntEnum):
-    """The state of a member's address."""
-
-    PENDING = 0  # The member is about to be added.
-    MEMBER = 1
-    REMOVED = 2  # The id is never used again: a member that returns gets a new one.
-
-
-class MemberAddress(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The row `m`: a member's peer URLs. `promote`: the member becomes a voter as soon as it has caught up."""
-
-    peer_urls: tuple[str, ...]
-    status: MembershipStatus
-    promote: bool = False
-
 
 _VERSION_URL: Final = re.compile(r"version:([0-9]{1,9})")  # See `with_version`.
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -15,13 +15,14 @@ from msgspec.structs import replace
 
 from ostraka.database import layout
 from ostraka.database.cluster.lineage import forked_nodes
-from ostraka.database.cluster.members import MembershipStatus, known_members
+from ostraka.database.cluster.members import known_members
 from ostraka.database.commands import (
     AddNode,
     Code,
     Done,
     Failure,
     KeyspaceUrls,
+    MembershipStatus,
     Node,
     NodeState,
     SetKeyspaceUrls,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
+
 import msgspec
 
 from ostraka.database.commands.base import Command, Reply, Unsigned
@@ -23,6 +25,22 @@ class Registration(msgspec.Struct, frozen=True, array_like=True, gc=False, forbi
 
     member: MemberInfo
     disk: Unsigned
+
+
+class MembershipStatus(IntEnum):
+    """The state of a member's address."""
+
+    PENDING = 0  # The member is about to be added.
+    MEMBER = 1
+    REMOVED = 2  # The id is never used again: a member that returns gets a new one.
+
+
+class MemberAddress(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The row `m`: a member's peer URLs. `promote`: the member becomes a voter as soon as it has caught up."""
+
+    peer_urls: tuple[str, ...]
+    status: MembershipStatus
+    promote: bool = False
 
 
 class Publish(Command, frozen=True, tag=3):

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import msgspec
 
 from ostraka.database.commands.base import Failure, LeaseId
 from ostraka.database.commands.keys import Deletion, Txn
 from ostraka.database.commands.keyspaces import Keyspace
-from ostraka.database.commands.members import Registration
+from ostraka.database.commands.members import MemberAddress, Registration
 from ostraka.database.commands.nodes import KeyspaceUrls, Node
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import ClusterTime, GroupId, NodeId
 from ostraka.model.machine import Application, Change, Query
 from ostraka.model.placement import Placements
 
-if TYPE_CHECKING:
-    from ostraka.database.cluster.members import MemberAddress
-    from ostraka.database.features import Feature
+
+class _Feature(Protocol):
+    """A `features.Feature`. That module imports this package."""
+
+    def is_in(self, version: int) -> bool: ...
 
 
 class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):
@@ -33,7 +35,7 @@ class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):
     puts_refused: bool = False  # Enough members are full that puts are refused.
     alarms: tuple[tuple[int, int], ...] = ()  # (kind, member) of all alarms, including those of full members.
 
-    def knows(self, feature: Feature) -> bool:
+    def knows(self, feature: _Feature) -> bool:
         """True if all nodes know the feature."""
         return feature.is_in(self.cluster_version)
 

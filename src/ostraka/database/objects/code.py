@@ -28,8 +28,8 @@ import msgspec
 from ostraka.database import layout
 from ostraka.database.call_journal import CHECKSUM, ObjectRows
 from ostraka.database.cluster.consent import Consent
-from ostraka.database.cluster.members import MembershipStatus, known_members
-from ostraka.database.commands import AnnounceCode, encode
+from ostraka.database.cluster.members import known_members
+from ostraka.database.commands import AnnounceCode, MembershipStatus, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.database.objects.choice import CodeChoice, CodeVersion, counted_parts, edited_parts, version_of
 from ostraka.database.objects.transfer import ObjectTransfer

@@ -20,7 +20,7 @@ import msgspec
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, phases
 from ostraka.database import error_messages
-from ostraka.database.cluster.members import MemberAddress, MembershipStatus, with_version
+from ostraka.database.cluster.members import with_version
 from ostraka.database.commands import (
     COMMAND_VERSION,
     AwaitsRevision,
@@ -33,7 +33,9 @@ from ostraka.database.commands import (
     ListKeyspaces,
     ListMembers,
     ListPlacements,
+    MemberAddress,
     MemberInfo,
+    MembershipStatus,
     MemberVersion,
     NodeState,
     Publish,

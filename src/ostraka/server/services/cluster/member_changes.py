@@ -22,12 +22,13 @@ from msgspec.structs import replace
 from ostraka.database import error_messages
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.member_changes import MIN_BYZANTINE_VOTERS
-from ostraka.database.cluster.members import MembershipStatus, signer_id
+from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import (
     AddMember,
     ChangeMembership,
     Command,
     Failure,
+    MembershipStatus,
     Node,
     UpdateMember,
     UpdateNode,

@@ -3,7 +3,7 @@
 - `asynchronous`  the client for asyncio;
 - `blocking`      the client for threads; it uses the client for asyncio in a background thread;
 - `threads`       the background thread, and the wrappers for blocking calls;
-- `kv`            methods for keys and values, of clients, sessions and transactions;
+- `kv`            methods for keys and values, of clients, sessions and transactions; `blocking_kv` wraps them;
 - `operations`    requests: Put, Get, Delete, Txn, and comparisons such as `Version("k") == 0`;
 - `results`       return values;
 - `durations`     seconds or a `timedelta`;
@@ -31,7 +31,8 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.client.asynchronous import AsyncClient
-from ostraka.client.blocking import Client, Election, Leadership, Lease, Lock, Loss, Session, Transaction, Watch
+from ostraka.client.blocking import Client, Election, Leadership, Lease, Lock, Loss, Session, Watch
+from ostraka.client.blocking_kv import Transaction
 from ostraka.client.lease import AsyncLease, AsyncLoss
 from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock
 from ostraka.client.operations import (

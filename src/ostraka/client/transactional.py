@@ -17,7 +17,7 @@ from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import OstrakaError
 
 if TYPE_CHECKING:
-    from ostraka.client.blocking import Transaction
+    from ostraka.client.blocking_kv import Transaction
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result", covariant=True)

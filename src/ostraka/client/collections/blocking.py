@@ -27,7 +27,7 @@ from ostraka.errors import NotExecuted
 from ostraka.system.signals import may_run_handler
 
 if TYPE_CHECKING:
-    from ostraka.client.blocking import Transaction
+    from ostraka.client.blocking_kv import Transaction
 
 
 class _CallingThread:

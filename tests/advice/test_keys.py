@@ -86,10 +86,15 @@ def test_the_revoked_key_of_a_node_does_not_open_the_cluster_to_its_holder(opera
 
 def test_a_data_node_also_needs_a_new_key_of_root(operator):
     found(operator)
-    node = operator.add_data_node("db2.example.com")
+    operator.do("init --add-data-node db2.example.com")
+    repeat(operator, "init --add-data-node db2.example.com")
+    node = operator.start("d1")
     repeat(operator, "init --add-data-node db2.example.com")
     operator.do("node remove d1")
     assert node.process.wait(TIMEOUT) == 0
     assert "--replace-key root" in operator.do("init --revoke d1", code=1)
     operator.do("init --replace-key root")
     repeat(operator, "init --revoke d1")
+    assert "Copy cluster/d2" in operator.do("init --add-data-node db2.example.com")
+    operator.expire_join_certificates()
+    assert operator.add_data_node("db2.example.com").name == "d3"

@@ -253,7 +253,7 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
     assert run("keyspace", "create", "new", "--sharded")[0] == 0
     assert run("keyspace", "restore", "new", file) == (0, "2 keys are restored to the keyspace new\n")
     assert run("get", "--keyspace", "new", "--prefix", "") == (0, "a\n2\nz\n\n")
-    code, shown = run("keyspace", "restore", "new", file)
+    code, shown = run("keyspace", "restore", "old", file)
     assert code == 1 and "has keys already" in shown and "nothing was written" in shown
     assert run("keyspace", "create", "closed", "--sharded", "--mirror", "--split", "m")[0] == 0
     for name in ("closed", "unused"):

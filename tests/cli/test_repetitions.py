@@ -103,13 +103,19 @@ def test_commands_for_keyspaces_are_repeated(cluster, tmp_path):
     twice(cluster, f"keyspace restore copy {tmp_path / 'saved'}")  # An emptied keyspace is filled again.
     assert run(cluster, "get --keyspace copy key") == "key\n1\n"
     run(cluster, f"keyspace restore orders {tmp_path / 'saved'}", code=1)
+    run(cluster, "keyspace create open --sharded")
+    twice(cluster, f"keyspace restore open {tmp_path / 'saved'}")
+    for changes in (["put key 2"], ["put key 1", "put more 1"], ["del key"]):
+        for change in changes:
+            run(cluster, f"{change} --keyspace open")
+        assert "has keys already" in run(cluster, f"keyspace restore open {tmp_path / 'saved'}", code=1)
 
     twice(cluster, "keyspace delete orders --yes")
     for name in ("default", "", "Orders"):
         cluster.run("keyspace", "delete", name, "--yes", code=1)
 
 
-def test_commands_for_buckets_are_repeated(cluster):
+def test_commands_for_buckets_are_repeated(cluster, tmp_path):
     cluster.found(2, RAFT)
     create = "bucket create views --type counter --replicas 1"
     twice(cluster, create)
@@ -121,6 +127,19 @@ def test_commands_for_buckets_are_repeated(cluster):
     for action in ("--leave", "--drop"):
         assert UNCHANGED in run(cluster, f"bucket ring {action} n2")
         run(cluster, f"bucket ring {action} 1", code=1)
+    twice(cluster, "bucket ring --join n2")
+    until(lambda: "joining" not in run(cluster, "bucket ring"))
+    assert UNCHANGED in run(cluster, "bucket ring --join n2")
+    twice(cluster, "bucket ring --join n2 --domain rack")
+
+    for key in "abc":
+        run(cluster, f"bucket add views {key} 7")
+    run(cluster, f"bucket save views {tmp_path / 'saved'}")
+    twice(cluster, restore := f"bucket restore copy {tmp_path / 'saved'}")
+    for changes in (["a 1"], ["a -1", "more 1"]):
+        for change in changes:
+            run(cluster, f"bucket add copy {change}")
+        assert "has keys already" in run(cluster, restore, code=1)
     twice(cluster, "bucket delete views --yes")
     cluster.run("bucket", "delete", "", "--yes", code=1)
 
@@ -139,3 +158,11 @@ def test_keys_are_made_once(tmp_path, capsys):
     for words in (("init", "a", "x"), ("add", "a"), ("new", "c")):
         assert keys(*words)[0] != 0
     assert files == {path: path.read_bytes() for path in tmp_path.iterdir()}
+
+
+def test_a_skeleton_is_written_once_and_work_in_it_is_kept(tmp_path, capsys):
+    command = ["lab", "raft", "--new", str(file := tmp_path / "mine.py")]
+    assert main(command) == main(command) == 0
+    assert capsys.readouterr().out.count(UNCHANGED) == 1
+    file.write_text(work := f"{file.read_text()}# Mine.")
+    assert main(command) == 1 and file.read_text() == work

@@ -42,6 +42,13 @@ def test_an_invisible_character_in_json_is_named(command, text, monkeypatch, cap
     assert "the invisible character U+00A0" in refusal(command, text, monkeypatch, capsys)
 
 
+@pytest.mark.parametrize("event", ['{"type":\xa0"invoke"}', "{:type\u200b :invoke}", '\u200b{"type": "invoke"}'])
+def test_an_invisible_character_in_a_history_is_named(event, monkeypatch, capsys):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(event.encode())))
+    assert main(["check", "-", "--model=register"]) == 2
+    assert "the invisible character U+" in capsys.readouterr().err
+
+
 def in_shell(command, **variables):
     line = f'"$0" -m ostraka.cli {command}'
     return subprocess.run(

@@ -145,6 +145,7 @@ def test_a_saved_bucket_is_restored(cluster: Cluster, tmp_path: Path, capsys: py
         saved = dict(client.bucket("staff", read=2).scan())
         assert dict(client.bucket("copies", read=2).scan()) == saved
         assert isinstance(saved[b"p0"], dict) and saved[b"p0"][b"name"] == (b"Ann", b"Anna")
+        client.bucket("copies").change(b"later", etcd.BucketOperation(change_map=change), b"")
     assert run(cluster, f"restore copies {file}") == 1
     assert "the bucket copies has keys already: create a new one" in capsys.readouterr().err
     file.write_text("".join(file.read_text().splitlines(keepends=True)[:-1]))

@@ -105,11 +105,13 @@ async def test_a_convicted_member_is_reported_until_one_change_swaps_it_at_its_a
         keys = tmp_path / "keys"
         (keys / "m0.key").unlink()
         (keys / "cluster.pub").write_text((keys / "cluster.pub").read_text().replace("m0 ", "# "))
-        await ostraka(
+        replacement = (
             *("member", "replace", "m0", f"--peer-urls={lost.peer}", f"--key={add_key(keys, 'm0').hex()}"),
             *(f"--endpoints={observer.url},{others[0].url}", f"--timeout={WHILE_STARTING}"),
         )
+        await ostraka(*replacement)
         await until(lambda: all(each.server.group.status().configured for each in (observer, *others)))
+        await ostraka(*replacement)  # Its goal is reached.
         await others[1].kill()  # Now the quorum needs the new member.
         await until(lambda: not observer.server.group.leader and not others[0].server.group.leader)
         lost.flags.append("--initial-cluster-state=existing")

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from ostraka.admin.backup.comparing import have_same_rows
 from ostraka.admin.bulk_puts import put_all, put_with_leases
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
@@ -84,7 +85,8 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     if not _is_closed_for(client, closed.target, source, reporter):
         with another_client(client, keyspace=name) as inner:
             status = closed.target.status
-            if status.phase in OPEN and status.source == source and inner.range(prefix="", limit=1).kvs:
+            was_loaded = status.phase in OPEN and status.source == source
+            if inner.range(prefix="", limit=1).kvs and (was_loaded or _is_filled_from(inner, snapshot, revision)):
                 reporter.warn("this snapshot was restored earlier, so nothing was changed, and later writes stay")
                 return totals.total_key
             return _fill_open_keyspace(inner, name, snapshot, revision)
@@ -114,6 +116,15 @@ def _is_closed_for(client: Client, target: Target, source: int, reporter: Report
         return True
     status = target.status
     return bool(status.phase in (Phase.LOADING, Phase.FOLLOWING) and (not status.epoch or status.source == source))
+
+
+def _is_filled_from(client: Client, file: BboltFile, revision: int) -> bool:
+    """True if the client's keyspace has exactly the snapshot's keys and values, all written after its revision."""
+    saved = ((pair.key, pair.value, bool(pair.lease), True) for pair in newest_pairs(file))
+    current = (
+        (pair.key, pair.value, bool(pair.lease), pair.mod_revision > revision) for pair in client.scan(prefix="")
+    )
+    return have_same_rows(saved, current)
 
 
 def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: int) -> int:

@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path, PureWindowsPath
@@ -283,7 +283,7 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
     if not any(address.peer_url in member.peerURLs and not member.name for member in members):
         request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
         members = client.call("/etcdserverpb.Cluster/MemberAdd", request).members
-    elif (folder := _folder_at(options.dir, address)) and not node_keys.is_revoked(issuer, folder):
+    elif folder := _folder_at(issuer, options.dir, "n", address, {"initial-cluster-state": ["existing"]}):
         print(f"The member at {address.client_url} is added already, and has not started; nothing was changed.")
         _finish_addition(folder, address, members)
         return
@@ -306,14 +306,18 @@ def _finish_addition(folder: Path, address: Address, members: Sequence[Any]) -> 
     _warn_about_values(folder / NODE_FILE)
 
 
-def _folder_at(directory: Path, address: Address) -> Path | None:
-    """The newest folder of a member at this address, if `--add-member` has written it."""
-    matches = [re.fullmatch(r"n(\d+)", name) for name in os.listdir(directory)]
+def _folder_at(
+    issuer: Issuer, directory: Path, letter: str, address: Address, expected: Mapping[str, list[str]]
+) -> Path | None:
+    """The newest folder of a node at this address, if it has the expected settings, and its key is not revoked."""
+    matches = [re.fullmatch(rf"{letter}(\d+)", name) for name in os.listdir(directory)]
     for number in sorted((int(match[1]) for match in matches if match), reverse=True):
         with suppress(ConfigurationError, OSError):  # Such a folder is of no use.
-            settings = SettingsFile(directory / f"n{number}" / NODE_FILE)
+            folder = directory / f"{letter}{number}"
+            settings = SettingsFile(folder / NODE_FILE)
             if settings.items("initial-advertise-peer-urls") == [address.peer_url]:
-                return settings.path.parent if settings.items("initial-cluster-state") == ["existing"] else None
+                fits = all(settings.items(name) == items for name, items in expected.items())
+                return folder if fits and not node_keys.is_revoked(issuer, folder) else None
     return None
 
 
@@ -353,10 +357,21 @@ def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) 
         print(f"{running} runs at this address already; nothing was changed.")
         return
     address = _unused_address(options.add_data_node, nodes)
-    name = _free_name("d", options.dir, [node.name for node in nodes])
+    names = [node.name for node in nodes]
+    folder = _folder_at(issuer, options.dir, "d", address, {"join": endpoints})
+    if folder and folder.name not in names and _can_join(issuer, folder):
+        print(f"The data node at {address.client_url} has its folder already; nothing was changed.")
+        _print_start(folder, address)
+        return
+    name = _free_name("d", options.dir, names)
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
     _print_start(options.dir / name, address)
     print(f"Its first start must be within {JOIN_DAYS} days.")
+
+
+def _can_join(issuer: Issuer, folder: Path) -> bool:
+    """True if a data node's folder has no data of a removed node, and its certificate for joining is valid."""
+    return not (folder / "data").exists() and node_keys.has_key_of_root(issuer, folder)
 
 
 def _renew(options: argparse.Namespace, issuer: Issuer) -> list[str]:

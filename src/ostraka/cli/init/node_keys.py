@@ -46,7 +46,7 @@ def revoke(issuer: Issuer, folder: Path) -> list[str]:
         f"The key of {name} is revoked." if is_news else f"The key of {name} is revoked already; nothing was changed."
     )
     undone = [f"{node.name} accepts the key until you upgrade it" for node in nodes if _ignores_revocation(node)]
-    if _has_key_of_root(issuer, folder):
+    if has_key_of_root(issuer, folder):
         undone.append(f"{name} also has a key of root, for joining: revoke it with --replace-key root")
     return undone
 
@@ -61,7 +61,7 @@ def _ignores_revocation(node: NodeStatus) -> bool:
     return release is not None and (int(release[1]), int(release[2])) < FIRST_RELEASE
 
 
-def _has_key_of_root(issuer: Issuer, folder: Path) -> bool:
+def has_key_of_root(issuer: Issuer, folder: Path) -> bool:
     """True if a data node's certificate for joining is still valid."""
     if not (folder / "join.crt").exists():
         return False

@@ -8,10 +8,14 @@ from pathlib import Path
 from ostraka.text import shell_word
 
 
-def create_skeleton(file: Path) -> None:
-    """Write the file with which the reader begins. Raises FileExistsError."""
+def create_skeleton(file: Path) -> bool:
+    """Write the file with which the reader begins. Returns False if it is there, unchanged. Raises FileExistsError."""
+    skeleton = files("ostraka.labs.raft").joinpath("skeleton.py").read_bytes()
+    if file.is_file() and file.read_bytes() == skeleton:
+        return False
     with file.open("xb") as output:
-        output.write(files("ostraka.labs.raft").joinpath("skeleton.py").read_bytes())
+        output.write(skeleton)
+    return True
 
 
 def read_source(file: Path) -> bytes:

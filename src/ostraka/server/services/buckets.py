@@ -209,7 +209,7 @@ class Buckets:
             if node.zone and request.domain not in ("", node.zone):
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
             joining = RingMember(request.member, node.zone or _short(request.domain))
-            if ring.before and joining in ring.members:
+            if joining in ring.members:
                 raise Refused(f"{RING_HAS_CHANGE}; nothing was done")
             return ChangeRing(join(ring, joining))
         is_repeated = request.action == etcd.BucketChangeRingRequest.LEAVE or request.member not in ring.holders

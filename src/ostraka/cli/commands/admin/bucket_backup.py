@@ -13,6 +13,7 @@ from ostraka.admin.backup.buckets import (
     bucket_pairs,
     create_bucket,
     find_bucket,
+    has_exactly,
     hint_warning,
     put_values,
     save_bucket,
@@ -82,15 +83,20 @@ def restore(arguments: Sequence[str]) -> int:
                     f"{options.file} has values of the type {saved.type}, but the bucket {options.bucket} has the type "
                     f"{bucket.type}: restore to a new bucket; nothing was written"
                 )
-            if next(bucket_pairs(client, options.bucket), None) is not None:
+            _, pairs = bucket_file.read(path)
+            if next(bucket_pairs(client, options.bucket), None) is None:
+                _put_all(client, options.bucket, pairs)
+                result = f"{count} keys are restored to the bucket {options.bucket}"
+            elif has_exactly(client, options.bucket, pairs):
+                result = f"the bucket {options.bucket} has exactly these {count} keys already; nothing was changed"
+            else:
                 raise Refused(f"the bucket {options.bucket} has keys already: create a new one; nothing was written")
-            _put_all(client, options.bucket, bucket_file.read(path)[1])
     except OSError as error:
         print(f"ostraka bucket restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
     except OstrakaError as error:
         return print_error(error)
-    print_result(options.output, f"{count} keys are restored to the bucket {options.bucket}", keys=count)
+    print_result(options.output, result, keys=count)
     return DONE
 
 

@@ -19,6 +19,7 @@ import msgspec
 from ostraka.checkers import domain, linearizability, lists, registers, sessions, staleness
 from ostraka.checkers.answers import check_answers
 from ostraka.checkers.history import (
+    HistoryError,
     Keyed,
     Operation,
     OperationError,
@@ -41,7 +42,7 @@ from ostraka.cli.serve.settings import duration_argument, seconds_argument
 from ostraka.cli.streams import OutputFailed
 from ostraka.cli.symbols import spell_missing_symbols
 from ostraka.model.durations import upper_bound
-from ostraka.text import printable
+from ostraka.text import invisible_hint, printable
 
 HOLDS, VIOLATED, UNKNOWN = 0, 1, 2  # Exit codes.
 LINEARIZABLE, BOUNDED, SEQUENTIAL = "linearizable", "bounded", "sequential"
@@ -86,6 +87,7 @@ def check(arguments: Sequence[str]) -> int:
     """Run `ostraka check HISTORY --model MODEL`. Returns the exit code."""
     spell_missing_symbols()
     options = _parse(arguments)
+    data = b""
     try:
         data = sys.stdin.buffer.read() if options.history == "-" else Path(options.history).read_bytes()
         events = parse(data, _DEFAULT_FUNCTION.get(options.model))
@@ -104,6 +106,8 @@ def check(arguments: Sequence[str]) -> int:
         return _print_error(f"{options.history}: {error.strerror}")
     except OperationError as error:
         return _print_error(f"{options.history}: {where(events, error.operation.called)}: {error}")
+    except HistoryError as error:
+        return _print_error(f"{options.history}: {error}{invisible_hint(data.decode('utf-8-sig', 'replace'))}")
     except (ValueError, MemoryError) as error:
         return _print_error(f"{options.history}: {error or 'there is not enough memory to check it'}")
     except OutputFailed:

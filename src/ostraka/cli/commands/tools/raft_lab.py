@@ -17,7 +17,8 @@ LESSON: Final = "The lesson is docs/start/write_raft.md in Ostraka's source. `os
 
 def write_skeleton(file: Path) -> None:
     try:
-        create_skeleton(file)
+        if not create_skeleton(file):
+            print(f"{file} has the skeleton already; nothing was changed.")
     except FileExistsError:
         raise OstrakaError(f"{file} exists, and is left as it is: give --new another name") from None
     print(LESSON)

@@ -91,11 +91,15 @@ class HeldEngine:
         waiters = self.group.read_waiters
         return [ready for asked in (*waiters.asked.values(), waiters.new) for ready in asked]
 
-    def decide(self):
-        """Commit all requests, each in its own entry, then all changes of members. Then answer all reads."""
+    def commit_requests(self):
+        """Commit all requests, each in its own entry."""
         proposed, self.proposed = self.proposed, []
         for request, answer in proposed:
             self.apply_together([request], tokens=answer.args)
+
+    def decide(self):
+        """Commit all requests, then all changes of members. Then answer all reads."""
+        self.commit_requests()
         changes, self._changes = self.changes, []
         for members, done, base in changes:
             if base == self.group.meta.members:

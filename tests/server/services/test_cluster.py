@@ -76,6 +76,7 @@ def await_departure(world: World) -> None:
     world.engine.decide()
     world.clock.pass_time(world.engine.settings.election_timeout)
     world.engine.decide()
+    world.engine.commit_requests()  # The record of the member's address.
 
 
 def listed(world: World) -> list[tuple[int, str, bool]]:

@@ -220,7 +220,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def bars_removed(self) -> bool:
         """True if a member that is removed here can't return by `auto_join`. With `rejoin_id`, that decides instead."""
-        return self.auto_join and not self.rejoin_id
+        return not self.rejoin_id  # Even without `auto_join`, since other members may have it.
 
     @property
     def may_rejoin(self) -> bool:

@@ -11,7 +11,6 @@ Evidence: tests/client/collections/test_drop.py.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from ostraka.client.collections.entries import deletion_size
@@ -49,7 +48,8 @@ async def _step(client: LayerClient, indexes: Indexes, after: bytes | None) -> b
         rows, _ = await indexes.rows.next_step(t, after, 1)
         if not rows:
             raise
-    await in_parts(partial(transact_rows, client, _delete), await _keys_of(t, indexes, rows[0].key))
+    keys = await _keys_of(t, indexes, rows[0].key)
+    await in_parts(lambda part: transact_rows(client, _delete, part), keys)
     return rows[0].key
 
 

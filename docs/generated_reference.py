@@ -49,6 +49,9 @@ def current_text(page: str) -> str:
 
 def _commands() -> Iterator[str]:
     helps = {path: _help(*path) for path in _paths(TOP_LEVEL) if path != ("serve",)}
+    for name, command in TOP_LEVEL.commands.items():
+        if isinstance(command, Group):
+            helps[name,] = _without_summaries(helps[name,], command)
     shared = _options(_help(PLAIN_COMMAND))
     common = _common_options(helps.values(), shared)
     yield _verbatim(TOP_LEVEL.usage("ostraka"))
@@ -60,7 +63,7 @@ def _commands() -> Iterator[str]:
     yield _verbatim(textwrap.dedent("".join(common.values())))
     for path, text in helps.items():
         yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
-        yield _verbatim(_without(shared | common, _with_short_usage(text, shared)))
+        yield _verbatim(_with_options_once(_without(shared | common, _with_short_usage(text, shared))))
 
 
 def _options(text: str) -> dict[str, str]:
@@ -114,6 +117,27 @@ def _without(described: Mapping[str, str], text: str) -> str:
     return EMPTY_GROUP.sub("", HELP_HINT.sub("", text))
 
 
+def _with_options_once(text: str) -> str:
+    """A help whose usage has `[options below]` in place of the optional ones that it describes further down."""
+    usage, _, rest = text.partition("\n\n")
+    names = "|".join(_options(rest))
+    if not names:
+        return text
+    # Options that exclude each other stay, since only the usage shows that.
+    described = re.compile(rf" \[(?:{names})(?: [^ |]+)?\](?= |$)")
+    before, *others = described.split(_one_line(usage))
+    if len(others) < 2:
+        return text
+    return f"{_wrapped(before + ' [options below]' + ''.join(others))}\n\n{rest}"
+
+
+def _without_summaries(text: str, group: Group) -> str:
+    """The help of a group, with its commands' names in place of their summaries. Their own sections follow it."""
+    names = "|".join(group.commands)
+    text = re.sub(rf"(?m)^(?:\w+:\n)?(?:  (?:{names})  .*\n)+\n?", "", text)
+    return text.replace("<command>", f"{{{','.join(group.commands)}}}", 1)
+
+
 def _one_line(text: str) -> str:
     return " ".join(text.split())
 
@@ -155,7 +179,7 @@ def _settings() -> Iterator[str]:
             default = f", default `{flag.default}`" if flag.default else ""
             yield f"### `--{flag.name}`"
             yield _escaped(flag.help)
-            yield f"Type `{flag.kind.value}`{default}. Variable: `OSTRAKA_{flag.name.upper().replace('-', '_')}`."
+            yield f"Type `{flag.kind.value}`{default}."
 
     yield "## Unsupported flags of etcd"
     yield "These prevent the start, unless they have etcd's default value."

@@ -54,7 +54,7 @@ def _commands() -> Iterator[str]:
             helps[name,] = _without_summaries(helps[name,], command)
     shared = _options(_help(PLAIN_COMMAND))
     common = _common_options(helps.values(), shared)
-    yield _verbatim(TOP_LEVEL.usage("ostraka"))
+    yield _index()
     yield "## Shared options"
     yield "A command takes all of these if its usage has `[shared options]`."
     yield _verbatim(textwrap.dedent("".join(shared.values())))
@@ -64,6 +64,17 @@ def _commands() -> Iterator[str]:
     for path, text in helps.items():
         yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
         yield _verbatim(_with_options_once(_without(shared | common, _with_short_usage(text, shared))))
+
+
+def _index() -> str:
+    """Links to the commands, below the headings of `ostraka --help`."""
+    links: dict[str, list[str]] = {}
+    heading = ""
+    for name in TOP_LEVEL.commands:
+        heading = TOP_LEVEL.headings.get(name, heading)
+        target = "settings.md" if name == "serve" else f"#ostraka-{name}"
+        links.setdefault(heading, []).append(f"[`{name}`]({target})")
+    return "\n".join(f"- **{heading}:** {', '.join(commands)}" for heading, commands in links.items())
 
 
 def _options(text: str) -> dict[str, str]:
@@ -132,10 +143,12 @@ def _with_options_once(text: str) -> str:
 
 
 def _without_summaries(text: str, group: Group) -> str:
-    """The help of a group, with its commands' names in place of their summaries. Their own sections follow it."""
+    """The help of a group with its own summary, and only the names of its commands, since their sections follow."""
     names = "|".join(group.commands)
     text = re.sub(rf"(?m)^(?:\w+:\n)?(?:  (?:{names})  .*\n)+\n?", "", text)
-    return text.replace("<command>", f"{{{','.join(group.commands)}}}", 1)
+    usage, _, notes = text.partition("\n\n")
+    usage = usage.replace("<command>", f"{{{','.join(group.commands)}}}")
+    return f"{usage}\n\n{group.summary[0].upper()}{group.summary[1:]}.\n\n{notes}"
 
 
 def _one_line(text: str) -> str:
@@ -176,10 +189,13 @@ def _settings() -> Iterator[str]:
     for heading, section in flags.SECTIONS.items():
         yield f"## {heading}"
         for flag in section:
-            default = f", default `{flag.default}`" if flag.default else ""
             yield f"### `--{flag.name}`"
             yield _escaped(flag.help)
-            yield f"Type `{flag.kind.value}`{default}."
+            if flag.kind.value != "string":
+                default = f", default `{flag.default}`" if flag.default else ""
+                yield f"Type `{flag.kind.value}`{default}."
+            elif flag.default:
+                yield f"Default: `{flag.default}`."
 
     yield "## Unsupported flags of etcd"
     yield "These prevent the start, unless they have etcd's default value."

@@ -66,6 +66,8 @@ def test_a_variable_with_a_password_for_root_begins_no_open_database(variable):
         config_of(**{variable: "sesame"})
     assert "sesame" not in str(refusal.value)
     assert config_of(**{variable: ""}) == config_of()
+    [warning] = [text for text in configure([], {variable: ""})[1] if variable in text]
+    assert "ostraka auth enable" in warning and "did you mean" not in warning
 
 
 def test_a_misspelt_variable_does_no_harm_beside_the_right_setting():
@@ -138,6 +140,15 @@ def test_no_database_begins_at_a_variable_with_a_comment_or_another_variable(tex
     assert config_of(f"--data-dir={text}").data_dir == Path(text)
 
 
+@pytest.mark.parametrize("text", ["log # new", "stderr, # new", "stderr, ~/log", "stderr,$HOME/log"])
+def test_no_database_begins_with_a_doubtful_file_for_its_log(text):
+    with pytest.raises(ConfigurationError, match=r"OSTRAKA_LOG_OUTPUTS.*(ends with a comment|only a shell)"):
+        config_of(OSTRAKA_LOG_OUTPUTS=text)
+    assert config_of(OSTRAKA_LOG_OUTPUTS="stderr, log ").log_outputs == ("stderr", "log")
+    fill("default.ostraka")
+    assert len(config_of(OSTRAKA_LOG_OUTPUTS=text).doubts) == 1
+
+
 @pytest.mark.parametrize("text", ["data  # fast disk", "data/ # fast disk"])
 def test_data_at_a_place_with_a_comment_is_not_left_behind(text):
     fill(text)
@@ -159,13 +170,20 @@ def test_a_program_begins_no_database_at_a_place_with_blanks_or_a_tilde(text):
 
 @pytest.mark.parametrize("text", ["other ", "~/other"])
 def test_a_program_begins_no_database_with_a_doubtful_place_for_its_logs_or_backups(text):
-    places = [{"wal_dir": text}, {"audit_log": Path(text)}, {"backups": {"directory": text}}]
+    places = [{"wal_dir": text}, {"audit_log": Path(text)}, {"log_outputs": [text]}, {"backups": {"directory": text}}]
     for place in places:
         with pytest.raises(ConfigurationError, match=r"remove the blanks|only a shell"):
             ostraka.blocking.Node(data_dir="data", **place)
     assert not any(Path().iterdir())
     fill("data")
     ostraka.blocking.Node(data_dir="data", **places[-1])
+
+
+@pytest.mark.parametrize("place", [{"wal_dir": ""}, {"audit_log": ""}, {"log_outputs": [""]}])
+def test_a_program_begins_no_database_with_an_empty_place(place):
+    with pytest.raises(ConfigurationError, match="has no value"):
+        ostraka.blocking.Node(data_dir="data", **place)
+    assert not any(Path().iterdir())
 
 
 def test_typed_paths_and_the_default_of_etcd_may_be_relative():

@@ -41,6 +41,11 @@ def spelling_doubt(text: str, source: str) -> str:
     return ""
 
 
+def empty_doubt(source: str) -> str:
+    """The reason why an empty setting may be a mistake, with the remedy."""
+    return f"{source} has no value, as from an unset variable: give one, or leave the setting out"
+
+
 def is_url(given: str) -> bool:
     return _URL.match(given) is not None
 

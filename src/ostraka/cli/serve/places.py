@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from ostraka.cli.serve.settings import NEVER_EMPTY, PLACES, Setting
 from ostraka.errors import ConfigurationError
-from ostraka.model.paths import CONFIG_DIR, spelling_doubt, without_blanks
+from ostraka.model.paths import CONFIG_DIR, empty_doubt, spelling_doubt, without_blanks
 from ostraka.server.basics.config import ServerConfig
 
 _DEFAULT_DIRECTORY: Final = r"[^/\\]+\.(etcd|ostraka)"  # Files for etcd often repeat its default.
@@ -64,11 +64,13 @@ def _doubts(settings: Mapping[str, Setting]) -> Iterator[str]:
             yield _conflict(given[name], other)
     if "audit-log" in given:
         yield _spelling_doubt(given["audit-log"])
+    if "log-outputs" in given:
+        yield _list_doubt(given["log-outputs"])
     if (own := given.get("name")) and "data-dir" not in given and own.text != without_blanks(own.text):
         yield _spelling_doubt(own)  # It names the default directory.
     for name in NEVER_EMPTY:
         if name in settings and name not in given:
-            yield f"{settings[name].source} has no value, as from an unset variable: give one, or leave the setting out"
+            yield empty_doubt(settings[name].source)
     if (file := given.get("config-file")) and file.is_empty_file:
         yield f"{file.source} is {file.text!r}, which has no settings: put them back, or leave the setting out"
 
@@ -81,6 +83,14 @@ def _spelling_doubt(setting: Setting) -> str:
     if is_variable and _VARIABLE.search(text):
         return f"{source} is {text!r}, and only a shell knows $: give the whole path"
     return spelling_doubt(text, source)
+
+
+def _list_doubt(setting: Setting) -> str:
+    """Blanks around the items of a list are allowed. A comment may follow a comma, so the whole text counts too."""
+    for text in (setting.text, *setting.text.split(",")):
+        if doubt := _spelling_doubt(setting._replace(text=text.strip())):
+            return doubt
+    return ""
 
 
 def _relative_doubt(setting: Setting) -> str:

@@ -143,12 +143,16 @@ def _from_environment(
                 elif text:
                     settings[name] = Setting(text, variable)
                 continue
-            if name in ROOT_PASSWORDS and environment[variable]:
-                raise ConfigurationError(
+            if name in ROOT_PASSWORDS:
+                problem = (
                     f"{variable} has no effect, so the database could be open to all clients: remove it, and enable "
                     "users with `ostraka user add root` and `ostraka auth enable`, unless you have done so; see "
                     "docs/operate/users.md#enable-users"
                 )
+                if environment[variable]:
+                    raise ConfigurationError(problem)
+                warnings.append(problem)
+                continue
             warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
             # Images and scripts for etcd have variables of their own, such as ETCD_CONF_FILE.
             similarity = 1.0 if prefix == "ETCD_" else MIN_SIMILARITY

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
 
 from ostraka.client.awaited import awaited_in
-from ostraka.client.collections.bulk import BulkWrite
+from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite, SelectionChange
 from ostraka.client.collections.constraints import require_enforced
 from ostraka.client.collections.core import CollectionCore, RowKey
 from ostraka.client.collections.drop import drop
@@ -22,10 +22,10 @@ from ostraka.client.collections.index_builds import begin_drop, drop_step
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.keywords import RangeKeywords
+from ostraka.client.collections.lookup import Lookup, SelectionCore
 from ostraka.client.collections.many_keys import key_list, read_rows
-from ostraka.client.collections.operations import SelectionCore, bulk_write, range_deletion, range_lookup, rewrite_rows
 from ostraka.client.collections.planner import Query
-from ostraka.client.collections.rewrite import require_function
+from ostraka.client.collections.rewrite import Rewrite, require_function
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.collections.schema import IndexSchema
@@ -60,10 +60,12 @@ class Page(Generic[Row]):
     cursor: str | None
 
 
-_awaited: Final = awaited_in(lambda collection, _: core_of(collection).transaction)
-_awaited_selection: Final = awaited_in(lambda selection, _: _transaction_of(selection))
-_awaited_read: Final = awaited_in(lambda collection, _: core_of(collection).transaction, is_read=True)
-_awaited_selection_read: Final = awaited_in(lambda selection, _: _transaction_of(selection), is_read=True)
+def _transaction_of(rows: AsyncCollection[Any] | AsyncSelection[Any], _: object) -> RowTransaction | None:
+    return rows._core.transaction  # noqa: SLF001 - the classes of this module.
+
+
+_awaited: Final = awaited_in(_transaction_of)
+_awaited_read: Final = awaited_in(_transaction_of, is_read=True)
 
 
 class AsyncCollection(Generic[Row]):
@@ -140,7 +142,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         """
-        return await self._write_many(rows, bulk_write(self._core, replaces=True))
+        return await self._write_many(rows, BulkWrite(self._core, replaces=True))
 
     @_awaited
     async def insert_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
@@ -148,7 +150,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         """
-        return await self._write_many(rows, bulk_write(self._core, replaces=False))
+        return await self._write_many(rows, BulkWrite(self._core, replaces=False))
 
     async def _write_many(self, rows: Iterable[Row] | AsyncIterable[Row], bulk: BulkWrite[Row]) -> int:
         source = rows if isinstance(rows, AsyncIterable) else _asynchronous(iter(rows))
@@ -264,10 +266,7 @@ class AsyncCollection(Generic[Row]):
         error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
-        bulk = range_deletion(self._core, selection)
-        with bulk.reporting():
-            await bulk.run()
-        return bulk.done
+        return await _changed(BulkDelete(Lookup(self._core, self._core.planner.plan_range(selection, deletes=True))))
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> AsyncSelection[Row]:
         """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
@@ -280,27 +279,27 @@ class AsyncCollection(Generic[Row]):
     @_awaited_read
     async def find(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> list[Row]:
         """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
-        lookup = selection_core_of(self.where(*conditions, **fields)).lookup()
+        lookup = Lookup(self._core, self._core.planner.plan(Query().where(self._type, (*conditions, fields))))
         return [row async for rows in lookup.batches() for row in rows]
 
     @_awaited_read
     async def count(self, **selection: Unpack[RangeKeywords]) -> int:
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
-        return await range_lookup(self._core, selection).count()
+        return await Lookup(self._core, self._core.planner.plan_range(selection)).count()
 
     async def scan(self, **selection: Unpack[RangeKeywords]) -> AsyncIterator[Row]:
         """The rows of a range in order, all at one revision. Iterate with `async for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        async for rows in range_lookup(self._core, selection).batches():
+        async for rows in Lookup(self._core, self._core.planner.plan_range(selection)).batches():
             for row in rows:
                 yield row
 
     @_awaited_read
     async def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
-        return Page(*await range_lookup(self._core, selection).page(limit, cursor))
+        return Page(*await Lookup(self._core, self._core.planner.plan_range(selection)).page(limit, cursor))
 
     @overload
     def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> AsyncRowWatch[RowChange[Row]]: ...
@@ -361,7 +360,7 @@ class AsyncCollection(Generic[Row]):
         A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
         gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
         """
-        return await rewrite_rows(self._core, name, function, old_class, remove, progress)
+        return await Rewrite(self._core, function, old_class, remove, None).run(name, progress)
 
 
 class AsyncSelection(Generic[Row]):
@@ -400,32 +399,29 @@ class AsyncSelection(Generic[Row]):
         """
         return _items_of(self._core.values(fields))
 
-    @_awaited_selection_read
+    @_awaited_read
     async def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""
         return await self._core.lookup(is_ordered=False).count()
 
-    @_awaited_selection_read
+    @_awaited_read
     async def first(self) -> Row | None:
         """The first row, or None."""
         return next(iter((await self._core.lookup().page(1, None))[0]), None)
 
-    @_awaited_selection_read
+    @_awaited_read
     async def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
         """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
         return Page(*await self._core.lookup().page(limit, cursor, offset))
 
-    @_awaited_selection
+    @_awaited
     async def delete(self) -> int:
         """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
 
         A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
         are deleted. With `within`, it raises the errors of a transaction.
         """
-        bulk = self._core.bulk_delete()
-        with bulk.reporting():
-            await bulk.run()
-        return bulk.done
+        return await _changed(BulkDelete(self._core.lookup(is_ordered=False)))
 
     async def rewrite(self, function: Callable[[Row], Row | Awaitable[Row]]) -> int:
         """Replace each row by the function's result, in many small transactions. Returns the number of rows.
@@ -434,10 +430,13 @@ class AsyncSelection(Generic[Row]):
         that leaves it meanwhile stays as it is. A later error raises PartlyStored, which tells how many are changed.
         """
         require_function(function)
-        bulk = self._core.bulk_rewrite(function)
-        with bulk.reporting():
-            await bulk.run()
-        return bulk.done
+        return await _changed(BulkRewrite(self._core.lookup(is_ordered=False), function, None))
+
+
+async def _changed(bulk: SelectionChange[Row]) -> int:
+    with bulk.reporting():
+        await bulk.run()
+    return bulk.done
 
 
 async def _items_of(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
@@ -453,10 +452,6 @@ def core_of(collection: AsyncCollection[Row]) -> CollectionCore[Row]:
 
 def selection_core_of(selection: AsyncSelection[Row]) -> SelectionCore[Row]:
     return selection._core  # noqa: SLF001
-
-
-def _transaction_of(selection: AsyncSelection[Any]) -> RowTransaction | None:
-    return selection_core_of(selection).collection.transaction
 
 
 async def _asynchronous(rows: Iterable[Row]) -> AsyncIterator[Row]:

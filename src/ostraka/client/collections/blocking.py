@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overloa
 
 from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, core_of, selection_core_of
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
-from ostraka.client.collections.bulk import BulkWrite
-from ostraka.client.collections.core import CollectionCore, RowKey
+from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite, SelectionChange
+from ostraka.client.collections.core import RowKey
 from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.keywords import RangeKeywords
+from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.many_keys import key_list
-from ostraka.client.collections.operations import SelectionCore, bulk_write, range_deletion, range_lookup, rewrite_rows
-from ostraka.client.collections.rewrite import Converter, require_function
+from ostraka.client.collections.rewrite import Converter, Rewrite, require_function
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking, unwrap
@@ -108,12 +108,18 @@ def _rows_of(batches: AsyncIterator[list[Row]], thread: ThreadShare, run: _Runne
         yield from rows
 
 
+def _changed(bulk: SelectionChange[Row], run: _Runner) -> int:
+    with bulk.reporting():
+        run(bulk.run())
+    return bulk.done
+
+
 class Selection(BlockingWrapper[AsyncSelection[Row]]):
     """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
 
-    @property
-    def _core(self) -> SelectionCore[Row]:
-        return selection_core_of(self._wrapped)
+    def __init__(self, wrapped: AsyncSelection[Row], thread: ThreadShare) -> None:
+        super().__init__(wrapped, thread)
+        self._core: Final = selection_core_of(wrapped)
 
     def __bool__(self) -> bool:
         return bool(self._wrapped)
@@ -164,10 +170,7 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         are deleted. With `within`, it raises the errors of a transaction.
         """
         run, wrap = self._runner()
-        bulk = self._core.bulk_delete(wrap)
-        with bulk.reporting():
-            (run if wrap else self._thread.wait)(bulk.run())
-        return bulk.done
+        return _changed(BulkDelete(self._core.lookup(wrap, is_ordered=False)), run if wrap else self._thread.wait)
 
     def rewrite(self, function: Callable[[Row], Row]) -> int:
         """Replace each row by the function's result, in many small transactions. Returns the number of rows.
@@ -179,10 +182,8 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         require_function(function)
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
-        bulk = self._core.bulk_rewrite(awaitable, caller.wrap, converter)
-        with bulk.reporting():
-            caller.serve(bulk.run())
-        return bulk.done
+        lookup = self._core.lookup(caller.wrap, is_ordered=False)
+        return _changed(BulkRewrite(lookup, awaitable, converter), caller.serve)
 
     def _runner(self) -> tuple[_Runner, Wrap | None]:
         """A function that runs a read, and the wrapper that lets it call the program's functions in this thread."""
@@ -198,9 +199,9 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
     The methods raise the errors of transactions, and ValueError for a row or key that does not fit the class.
     """
 
-    @property
-    def _core(self) -> CollectionCore[Row]:
-        return core_of(self._wrapped)
+    def __init__(self, wrapped: AsyncCollection[Row], thread: ThreadShare) -> None:
+        super().__init__(wrapped, thread)
+        self._core: Final = core_of(wrapped)
 
     @property
     def name(self) -> str:
@@ -235,7 +236,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, bulk_write(self._core, replaces=True))
+        return self._write_many(rows, BulkWrite(self._core, replaces=True))
 
     def insert_many(self, rows: Iterable[Row]) -> int:
         """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
@@ -243,7 +244,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, bulk_write(self._core, replaces=False))
+        return self._write_many(rows, BulkWrite(self._core, replaces=False))
 
     def _write_many(self, rows: Iterable[Row], bulk: BulkWrite[Row]) -> int:
         source = iter(rows)
@@ -287,10 +288,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         error raises PartlyDeleted, which tells how many rows are deleted.
         With `within`, it raises the errors of a transaction.
         """
-        bulk = range_deletion(self._core, selection)
-        with bulk.reporting():
-            self._thread.wait(bulk.run())
-        return bulk.done
+        lookup = Lookup(self._core, self._core.planner.plan_range(selection, deletes=True))
+        return _changed(BulkDelete(lookup), self._thread.wait)
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> Selection[Row]:
         """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
@@ -316,7 +315,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        yield from _rows_of(range_lookup(self._core, selection).batches(), self._thread, partial(_read, self._thread))
+        lookup = Lookup(self._core, self._core.planner.plan_range(selection))
+        yield from _rows_of(lookup.batches(), self._thread, partial(_read, self._thread))
 
     def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
@@ -363,9 +363,8 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
-        return caller.serve(
-            rewrite_rows(self._core, name, awaitable, old_class, remove, caller.wrap(progress), converter)
-        )
+        rewrite = Rewrite(self._core, awaitable, old_class, remove, converter)
+        return caller.serve(rewrite.run(name, caller.wrap(progress)))
 
     build_indexes = blocking(AsyncCollection.build_indexes)
     drop = blocking(AsyncCollection.drop)

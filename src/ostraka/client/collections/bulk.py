@@ -8,19 +8,18 @@ Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collect
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple
 
 from ostraka.client.collections.core import CollectionCore
-from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import key_as_text
 from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.ranges import PairScan
-from ostraka.client.collections.rewrite import Rewrite
+from ostraka.client.collections.rewrite import Converter, Rewrite
 from ostraka.client.collections.row_deletion import delete_in_steps
-from ostraka.client.collections.row_types import EncodedRow, Row, RowType
+from ostraka.client.collections.row_types import EncodedRow, Row
 from ostraka.client.collections.scanning import Found
 from ostraka.client.collections.steps import STEP_BYTES, in_parts
 from ostraka.client.collections.zones import ZoneMismatch
@@ -32,24 +31,21 @@ log: Final = logging.getLogger("ostraka.client")
 
 BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, they fit the default of --max-txn-ops.
 
-Change = Callable[..., Awaitable[Any]]
-"""See `CollectionCore.change`."""
-
 
 class _Written(NamedTuple):
     rows: int
     refusal: Exception | None  # The error of the next row.
 
 
-class _Bulk:
-    """The progress of a call. `commits`: False in the program's transaction, whose end decides about all rows."""
+class _Bulk(Generic[Row]):
+    """The progress of a call."""
 
     _error: ClassVar[type[PartlyStored | PartlyDeleted]]
 
-    def __init__(self, indexes: Indexes, change: Change, commits: bool) -> None:
-        self._indexes: Final = indexes
-        self._change: Final = change
-        self._commits: Final = commits
+    def __init__(self, collection: CollectionCore[Row]) -> None:
+        self._collection: Final = collection
+        self._indexes: Final = collection.indexes
+        self._commits: Final = collection.transaction is None  # Otherwise the program's commit decides about all rows.
         self._taken = 0  # Rows that are or may be written. After an interrupt, the loop may still send the batch.
         self.done = 0
 
@@ -73,22 +69,22 @@ class _Bulk:
         raise NotImplementedError
 
 
-class BulkWrite(_Bulk, Generic[Row]):
+class BulkWrite(_Bulk[Row]):
     """One call of `put_many`, which `replaces` rows, or of `insert_many`."""
 
     _error = PartlyStored
 
-    def __init__(self, row_type: RowType[Row], indexes: Indexes, change: Change, commits: bool, replaces: bool) -> None:
-        super().__init__(indexes, change, commits)
+    def __init__(self, collection: CollectionCore[Row], replaces: bool) -> None:
+        collection.refuse_bypass()
+        super().__init__(collection)
         self._replaces: Final = replaces
-        self._type: Final = row_type
-        self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in indexes.declared))
+        self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in self._indexes.declared))
         self._batch: list[EncodedRow] = []
         self._bytes = 0
 
     def add(self, row: Row) -> bool:
         """Add a row to the batch. Returns True if that is full. Raises TypeError or ValueError."""
-        encoded = self._type.encode(row)
+        encoded = self._collection.row_type.encode(row)
         self._batch.append(encoded)
         self._bytes += len(encoded.data)
         self._taken += 1
@@ -108,7 +104,7 @@ class BulkWrite(_Bulk, Generic[Row]):
             raise
 
     async def _store(self, rows: Sequence[EncodedRow]) -> None:
-        written: _Written = await self._change(partial(self._write, rows), [(row.key, row.data) for row in rows])
+        written = await self._collection.change(partial(self._write, rows), [(row.key, row.data) for row in rows])
         self.done += written.rows
         if written.refusal is not None:
             raise written.refusal
@@ -131,16 +127,17 @@ class BulkWrite(_Bulk, Generic[Row]):
         return f"{'put_many' if self._replaces else 'insert_many'} has stored the first {done} rows, and {rest}"
 
 
-class _SelectionChange(_Bulk, Generic[Row]):
+class SelectionChange(_Bulk[Row]):
     """One call that changes each row of a selection.
 
     The rows are chosen at one revision. So the call ends although other programs add rows, and it misses no row that
     moves within the selection. Each transaction reads only its own rows, so new rows cause no conflicts.
     """
 
-    def __init__(self, collection: CollectionCore[Row], lookup: Lookup[Row]) -> None:
-        super().__init__(collection.indexes, collection.change, commits=collection.transaction is None)
-        self._collection: Final = collection
+    def __init__(self, lookup: Lookup[Row], effect: str) -> None:
+        """`effect`: the beginning of a report, such as "delete has deleted"."""
+        super().__init__(lookup.collection)
+        self._effect: Final = effect
         self._lookup: Final = lookup
         self._filter: Final = lookup.filter
         self._plan: Final = lookup.plan
@@ -172,8 +169,12 @@ class _SelectionChange(_Bulk, Generic[Row]):
         self._taken = self.done
 
     async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
-        """Change these rows in one transaction, and return their number. `rows`: for `Change`."""
+        """Change these rows in one transaction, and return their number. `rows`: for `CollectionCore.change`."""
         raise NotImplementedError
+
+    def _report(self, done: int, uncertain: int) -> str:
+        rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
+        return f"{self._effect} {done} rows, and {rest}"
 
     async def _still_selected(self, t: RowTransaction, found: Sequence[Found]) -> dict[bytes, bytes]:
         """The current JSON of those rows that belong to the selection in this transaction, by their keys."""
@@ -192,14 +193,16 @@ class _SelectionChange(_Bulk, Generic[Row]):
         return selected
 
 
-class BulkRewrite(_SelectionChange[Row]):
+class BulkRewrite(SelectionChange[Row]):
     """One call of a selection's `rewrite`."""
 
     _error = PartlyStored
 
-    def __init__(self, collection: CollectionCore[Row], lookup: Lookup[Row], rewrite: Rewrite[Row]) -> None:
-        super().__init__(collection, lookup)
-        self._rewrite: Final = rewrite
+    def __init__(self, lookup: Lookup[Row], function: Callable[[Row], Any] | None, converter: Converter | None) -> None:
+        if not (lookup.plan.query.tests or lookup.plan.query.functions):
+            raise ValueError("the selection has no condition: to change all rows, call the collection's rewrite()")
+        super().__init__(lookup, "rewrite has stored")
+        self._rewrite: Final = Rewrite(lookup.collection, function, None, (), converter)
         # The rewritten rows that are still selected. Another item of their list, or a new scan, may find them again.
         self._finished: Final[set[bytes]] = set()
 
@@ -210,20 +213,23 @@ class BulkRewrite(_SelectionChange[Row]):
             is_selected = partial(self._filter.is_selected, self._collection.reader_in(t), t)
             return {key: await is_selected(key, await t.value(key) or b"") for key in keys}
 
-        rewritten: dict[bytes, bool] = await self._change(write, rows)
+        rewritten = await self._collection.change(write, rows)
         self._finished.update(key for key, is_selected in rewritten.items() if is_selected)
         return len(rewritten)
 
-    def _report(self, done: int, uncertain: int) -> str:
-        rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
-        return f"rewrite has stored {done} rows, and {rest}"
 
-
-class BulkDelete(_SelectionChange[Row]):
+class BulkDelete(SelectionChange[Row]):
     """One call of `delete_many`, or of a selection's `delete`."""
 
     _error = PartlyDeleted
-    _has_warned = False
+
+    def __init__(self, lookup: Lookup[Row]) -> None:
+        query = lookup.plan.query
+        if not (query.conditions or query.functions):
+            raise ValueError("nothing was deleted, since the selection has no condition: to remove all, call drop()")
+        lookup.collection.refuse_bypass()
+        super().__init__(lookup, "delete_many has deleted" if query.source else "delete has deleted")
+        self._has_warned = False
 
     async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
         selected: dict[bytes, bytes] = {}
@@ -239,7 +245,7 @@ class BulkDelete(_SelectionChange[Row]):
 
         while True:
             try:
-                await self._change(write, rows)
+                await self._collection.change(write, rows)
                 return len(selected)
             except TooLarge:
                 if len(found) > 1 or not self._commits or not selected:
@@ -263,7 +269,3 @@ class BulkDelete(_SelectionChange[Row]):
                         "a row of %s was deleted without its indexes: rebuild them with drop_index()",
                         self._indexes.name,
                     )
-
-    def _report(self, done: int, uncertain: int) -> str:
-        rest = f"perhaps up to {uncertain} others" if uncertain else "no others"
-        return f"{'delete_many' if self._plan.query.source else 'delete'} has deleted {done} rows, and {rest}"

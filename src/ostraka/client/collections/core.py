@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Any, Final, Generic, Self
+from typing import Final, Generic, Self
 from uuid import UUID
 
 from ostraka.client.collections.entries import Changes
@@ -19,7 +19,6 @@ from ostraka.client.collections.keys import shortened
 from ostraka.client.collections.planner import Planner
 from ostraka.client.collections.ranges import spellings
 from ostraka.client.collections.reading import RowReader
-from ostraka.client.collections.rewrite import Converter, Rewrite
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.collections.schema import IndexSchema, SchemaPairs
 from ostraka.client.collections.zones import ZoneCheck
@@ -42,6 +41,7 @@ class CollectionCore(Generic[Row]):
     def __init__(self, client: LayerClient, row_type: RowType[Row], indexes: Indexes) -> None:
         self.name: Final = indexes.name
         self.client: Final = client
+        self._calls: Final = calls_of(client)
         self.row_type: Final = row_type
         self.indexes: Final = indexes
         self.planner: Final = Planner(self.row_type, self.indexes)
@@ -65,7 +65,7 @@ class CollectionCore(Generic[Row]):
 
     def refuse_bypass(self) -> None:
         """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
-        if self.transaction is None and is_in_function(calls_of(self.client)):
+        if self.transaction is None and is_in_function(self._calls):
             raise Refused(
                 f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
                 "add .within(t). If it must survive a rollback, make it after the function"
@@ -94,7 +94,7 @@ class CollectionCore(Generic[Row]):
             return guarded[0]
 
         async def with_schema(t: RowTransaction) -> tuple[Result, SchemaPairs | None]:
-            return await change(t), await self.indexes.lasting(t)
+            return await change(t), await self.indexes.assumable_schema(t)
 
         result, self._guarded.assumed = await self.change(with_schema, [(key, data)])
         return result
@@ -120,17 +120,6 @@ class CollectionCore(Generic[Row]):
         if not await build_step(t, self.indexes, index):
             await self.build_indexes()
             raise Conflict(f"an index of {self.name} was built after this transaction had begun: run it again")
-
-    def new_rewrite(
-        self,
-        function: Callable[[Any], Any] | None,
-        old_class: type | None,
-        remove: Sequence[str],
-        converter: Converter | None,
-    ) -> Rewrite[Row]:
-        if self.transaction is not None:
-            raise ValueError("a rewrite has its own transactions: call it without within()")
-        return Rewrite(self.row_type, self.indexes, function, old_class, remove, converter)
 
     async def build_indexes(self) -> None:
         await to_loop()

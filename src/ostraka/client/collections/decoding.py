@@ -18,7 +18,6 @@ import msgspec
 from ostraka.client.collections.filtering import RowFilter
 from ostraka.client.collections.keys import NULL, decode_value
 from ostraka.client.collections.ranges import Ranges
-from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.collections.scanning import Found, Scanner
 from ostraka.client.results import KeyValue
@@ -27,22 +26,21 @@ from ostraka.values.declarations import fields_of
 from ostraka.values.pydantic_internals import is_pydantic
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.aliases import schemas_of
-from ostraka.values.typed_json.corrections import SUFFIX
+from ostraka.values.typed_json.corrections import MARKER
 from ostraka.values.typed_json.hooks import may_change_fields
 
 _TYPES_IN_KEYS: Final = (str, int, bool, UUID, Enum)  # A key loses the zone of a time, and the zeros of "1.50".
 _TYPES_IN_JSON: Final = (*_TYPES_IN_KEYS, float, Decimal, date, datetime)
-_CORRECTION: Final = f'{SUFFIX}"'.encode()
 
 
 class RowDecoder(Generic[Row]):
     """Builds the rows that a scanner has read."""
 
-    def __init__(self, scanner: Scanner, rows: RowFilter, reader: RowReader[Row], row_type: RowType[Row]) -> None:
+    def __init__(self, scanner: Scanner, rows: RowFilter) -> None:
         self._scanner: Final = scanner
         self._rows: Final = rows
-        self._reader: Final = reader
-        self._type: Final = row_type
+        self._reader: Final = scanner.reader
+        self._type: Final[RowType[Row]] = scanner.reader.row_type
         self._taken = 0  # The rows from `_complete_rows` so far.
 
     async def decoded(self, found: list[Found]) -> AsyncIterator[list[Row]]:
@@ -117,7 +115,7 @@ class Projection:
 
     def of_json(self, stored: Sequence[bytes]) -> list[tuple[Any, ...]] | None:
         """The tuples in the JSON of rows. None: one of them lacks a field, or only its class can read it."""
-        if self._decode is not None and _CORRECTION not in b"".join(stored):
+        if self._decode is not None and MARKER not in b"".join(stored):
             with suppress(msgspec.DecodeError):
                 return [*map(msgspec.structs.astuple, map(self._decode, stored))]
         return None

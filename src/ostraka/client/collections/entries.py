@@ -64,28 +64,28 @@ class IndexEntries:
         if (stored := await t.value(self.row_prefix + key)) is not None:
             with suppress(ValueError):
                 before = self._document(key, stored)
-        size = size_before = 0
+        all_new: list[bytes] = []
+        all_old: list[bytes] = []
         for index in indexes:
             new = set() if document is None else self._entries(index, key, document)
             try:
                 old = set() if before is None else self._entries(index, key, before)
             except ValueError:
                 old = set()
-            size += deletion_size(new)
-            size_before += deletion_size(old)
+            all_new += new
+            all_old += old
             if document is not None and is_incomplete(document, index.fields):
                 writes[self.marks_of(index) + key] = key
             elif before is not None and is_incomplete(before, index.fields):
                 writes[self.marks_of(index) + key] = None
             if old != new:
                 writes |= await self._replaced_entries(t, index, key, sorted(old - new), sorted(new - old))
-        if size > size_before:  # Releases up to 0.13.0 have stored larger rows.
-            self.require_deletable(key, size)
+        self.require_deletable(key, all_new, all_old)
         return writes
 
-    def require_deletable(self, key: bytes, size: int) -> None:
-        """Raise ValueError if one transaction can't delete a row whose entries have this `deletion_size`."""
-        if size > MAX_DELETION_BYTES:
+    def require_deletable(self, key: bytes, entries: Collection[bytes], replaced: Collection[bytes] = ()) -> None:
+        """Raise ValueError if one transaction can't delete these entries. A larger row of 0.13.0 may still shrink."""
+        if (size := deletion_size(entries)) > MAX_DELETION_BYTES and size > deletion_size(replaced):
             raise ValueError(
                 f"the row {self.row_prefix + key!r}: its entries in all indexes take {size >> 10} KiB, but the limit "
                 f"is {MAX_DELETION_BYTES >> 10} KiB: store the items of its lists as the rows of another collection"

@@ -25,10 +25,10 @@ Wrap = Callable[[Callable[[Any], Any]], Any]
 class RowFilter:
     """Selects among the rows of a scanner."""
 
-    def __init__(self, scanner: Scanner, reader: RowReader[Any], wrap: Wrap | None) -> None:
+    def __init__(self, scanner: Scanner, wrap: Wrap | None) -> None:
         self._scanner: Final = scanner
         self._plan: Final = scanner.plan
-        self._reader: Final = reader
+        self._reader: Final = scanner.reader
         self._wrap: Final = wrap
 
     async def matches(self, after: bytes | None = None) -> AsyncGenerator[list[Found], None]:

@@ -71,6 +71,8 @@ class GuardedWrites:
 
     def __init__(self, client: LayerClient) -> None:
         self._client: Final = client
+        self._calls: Final = calls_of(client)
+        self._sessions: Final = commit_sessions_of(client)
         self.assumed: SchemaPairs | None = None
         """The schema of the last successful write. A failure clears it, so repeated failures cost no extra request."""
         self._compared: Final[dict[int, SchemaPairs]] = {}  # For each session, the schema whose values it has found.
@@ -84,7 +86,7 @@ class GuardedWrites:
         Then nothing was written, and never will be by this call. `is_new`: assume that the row is missing.
         """
         # The writers of a contended row wait in order, which needs the reservation of a transaction.
-        if (schema := self.assumed) is None or key in self._running or key in commit_sessions_of(self._client).hot_keys:
+        if (schema := self.assumed) is None or key in self._running or key in self._sessions.hot_keys:
             return None
         try:
             self._running.add(key)
@@ -113,7 +115,7 @@ class GuardedWrites:
         """Check the assumptions of a change that writes nothing."""
         assert not assumptions.writes
         try:
-            reply = await calls_of(self._client).unary(TXN, assumptions.request(with_schema_values=True), writes=False)
+            reply = await self._calls.unary(TXN, assumptions.request(with_schema_values=True), writes=False)
         except (Refused, Conflict):
             return False
         return bool(reply.succeeded)
@@ -126,7 +128,7 @@ class GuardedWrites:
             return assumptions.request(not session or self._compared.get(session) != assumptions.schema)
 
         try:
-            reply = await commit_sessions_of(self._client).txn(request_in)
+            reply = await self._sessions.txn(request_in)
         except (Refused, Conflict) as error:
             if isinstance(error.__cause__, OutcomeUnknown):
                 # An earlier attempt may have changed the row. A transaction would take that for another caller's work.
@@ -134,5 +136,5 @@ class GuardedWrites:
             return False
         if reply.succeeded:
             self._compared[sessions[-1]] = assumptions.schema
-            outside_writes.record(calls_of(self._client), assumptions.writes, reply.header.revision)
+            outside_writes.record(self._calls, assumptions.writes, reply.header.revision)
         return bool(reply.succeeded)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from ostraka.client.collections.entries import deletion_size, entries_size
+from ostraka.client.collections.entries import entries_size
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.keys import lacks_field
 from ostraka.client.collections.schema import IndexSchema
@@ -63,7 +63,7 @@ async def _add_entries(t: RowTransaction, indexes: Indexes, index: IndexSchema, 
             break
         if len(entries) > 1:
             others = [entry for other in ready for entry in indexes.entries(other, key, data)]
-            indexes.require_deletable(key, deletion_size([*entries, *others]))
+            indexes.require_deletable(key, [*entries, *others])
         added += [(entry, key) for entry in sorted(entries)]
         count += 1
     if index.unique:

@@ -186,7 +186,7 @@ class Indexes(IndexEntries):
         await self.check_forms(t, schema.indexed)
         return schema
 
-    async def lasting(self, t: RowTransaction) -> SchemaPairs | None:
+    async def assumable_schema(self, t: RowTransaction) -> SchemaPairs | None:
         """The schema that later writes may assume. None: it is new, or they must build an index or check its forms."""
         pairs = {}
         for key in (self._schema_key, self._forms_key):

@@ -5,7 +5,7 @@ Evidence: tests/client/collections/test_where.py, tests/client/collections/test_
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -13,7 +13,7 @@ from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.decoding import Projection, RowDecoder
 from ostraka.client.collections.filtering import RowFilter, Wrap
 from ostraka.client.collections.paging import Pager
-from ostraka.client.collections.planner import Plan
+from ostraka.client.collections.planner import Plan, Query
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.scanning import Found, Scanner
 from ostraka.client.collections.sorting import TooManyToSort, sorted_rows
@@ -24,16 +24,38 @@ READ_ENTRIES: Final = 1000  # Entries that are read at a time, if their rows are
 Item = TypeVar("Item")
 
 
+class SelectionCore(Generic[Row]):
+    """A query with its collection. Users get an `AsyncSelection`, which hides it."""
+
+    def __init__(self, collection: CollectionCore[Row], query: Query) -> None:
+        self.collection: Final = collection
+        self.transaction: Final = collection.transaction
+        self.query: Final = query
+        self._plan: Plan | None = None  # It is kept, since the work for a `one_of` would be repeated for each page.
+
+    def lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:
+        planner = self.collection.planner
+        if not is_ordered:
+            return Lookup(self.collection, planner.plan(Query(self.query.tests, self.query.functions)), wrap)
+        self._plan = self._plan or planner.plan(self.query)
+        return Lookup(self.collection, self._plan, wrap)
+
+    def values(self, fields: Sequence[str], wrap: Wrap | None = None) -> AsyncIterator[list[tuple[Any, ...]]]:
+        projection = Projection(self.collection.row_type, fields)
+        wanted = projection.indexable if self.transaction is None else ()
+        return Lookup(self.collection, self.collection.planner.plan(self.query, wanted=wanted), wrap).values(projection)
+
+
 class Lookup(Generic[Row]):
     """One call that reads a selection."""
 
     def __init__(self, collection: CollectionCore[Row], plan: Plan, wrap: Wrap | None = None) -> None:
-        self._collection: Final = collection
+        self.collection: Final = collection
         self._wrap: Final = wrap
         self.plan: Final = plan
         self.scanner: Final = Scanner(collection, plan, READ_ROWS)
-        self.filter: Final = RowFilter(self.scanner, collection.reader, wrap)
-        self.decoder: Final = RowDecoder(self.scanner, self.filter, collection.reader, collection.row_type)
+        self.filter: Final = RowFilter(self.scanner, wrap)
+        self.decoder: Final[RowDecoder[Row]] = RowDecoder(self.scanner, self.filter)
 
     async def count(self) -> int:
         if self.plan.is_filtered:
@@ -73,9 +95,9 @@ class Lookup(Generic[Row]):
         try:
             places = await sorted_rows(scanner, self.filter, None, None)
         except TooManyToSort:
-            if (plan := self._collection.planner.plan(self.plan.query, avoids_sort=True)).sorted_by:
+            if (plan := self.collection.planner.plan(self.plan.query, avoids_sort=True)).sorted_by:
                 raise
-            async for item in Lookup(self._collection, plan, self._wrap).converted(convert):
+            async for item in Lookup(self.collection, plan, self._wrap).converted(convert):
                 yield item
             return
         for first in range(0, len(places), READ_ROWS):

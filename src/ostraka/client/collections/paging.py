@@ -62,12 +62,10 @@ class Pager:
         found = await self._complete_page(after, offset, limit)
         if len(found) <= limit:
             return found, None
-        return found[:limit], cursor_at(self._plan, self._position(found[limit - 1]) if limit else after or b"")
-
-    def _position(self, row: Found) -> bytes:
-        if not self._plan.merged_by:
-            return row.position
-        return merge_position(self._plan, row.position, row.key.removeprefix(self._scanner.row_prefix))
+        position = found[limit - 1].position if limit else after or b""
+        if limit and self._plan.merged_by:
+            position = merge_position(self._plan, position, found[limit - 1].key.removeprefix(self._scanner.row_prefix))
+        return found[:limit], cursor_at(self._plan, position)
 
     async def _complete_page(self, after: bytes | None, offset: int, limit: int) -> list[Found]:
         """As `_read`. It looks for incomplete rows only in the ranges that it has reached, or pages were quadratic."""

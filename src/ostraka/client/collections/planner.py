@@ -104,8 +104,8 @@ class Plan:
         if self._identity is None:
             query = self.query
             tests = sorted((test.field.name, sorted(test.values or ())) for test in query.tests)
-            orders = [[field.name for field in order] for order in (self.sorted_by, self.merged_by)]
-            meaning = (self.ranges.base, tests, len(query.functions), orders, query.reverse, query.source is None)
+            order = [field.name for field in self.sorted_by or self.merged_by], bool(self.merged_by), query.reverse
+            meaning = (self.ranges.base, tests, len(query.functions), order, query.source is None)
             self._identity = crc32(repr(meaning).encode())
         return self._identity
 
@@ -129,6 +129,7 @@ class _Source(NamedTuple):
     """An index, or the key (None)."""
 
     declared: IndexSchema | None
+    base: bytes  # The common prefix of its keys.
     fields: list[SearchField]
     list_field: str | None  # The name of its field in a list.
 
@@ -137,8 +138,7 @@ class _Source(NamedTuple):
 class _Path:
     """The use of an index, or of the key, for a query."""
 
-    index: IndexSchema | None
-    fields: Sequence[SearchField]
+    source: _Source
     equal: list[FieldTest]  # The tests of its first fields.
     bounded: FieldTest | None  # That of the next field.
     has_order: bool = True
@@ -156,10 +156,8 @@ class Planner:
 
     def _source(self, index: IndexSchema | None) -> _Source:
         fields = [self._type.searched[field.name] for field in (self._type.key if index is None else index.fields)]
-        return _Source(index, fields, next((field.name for field in fields if field.is_multi), None))
-
-    def _base_of(self, index: IndexSchema | None) -> bytes:
-        return self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
+        base = self._indexes.row_prefix if index is None else self._indexes.prefix_of(index)
+        return _Source(index, base, fields, next((field.name for field in fields if field.is_multi), None))
 
     # ---- Conditions --------------------------------------------------------------------------------------------------
 
@@ -169,15 +167,14 @@ class Planner:
         `wanted`: the fields that the caller needs, if an index can give them in place of the rows.
         """
         if frozenset() in [test.values for test in query.tests]:
-            return Plan(query, None, Ranges(self._base_of(None), self._key, []))
+            return Plan(query, None, Ranges(self._indexes.row_prefix, self._key, []))
         best = self._best_path(query, avoids_sort, wanted)
+        source = best.source
         prefixes = [*product(*[sorted(test.values or ()) for test in best.equal])]
-        bound = query.span or best.bounded
-        ranges = Ranges(self._base_of(best.index), best.fields, prefixes, bound, query.order is not None)
-        decided = [test for test in (*best.equal, best.bounded) if test is not None and test.is_exact]
-        filters = [test for test in query.tests if test not in decided]
-        repeats_rows = any(field.is_multi for field in _varying(best.fields, best.equal))
-        plan = Plan(query, best.index, ranges, repeats_rows, filters)
+        ranges = Ranges(source.base, source.fields, prefixes, query.span or best.bounded, query.order is not None)
+        filters = [test for test in query.tests if not (test in (*best.equal, best.bounded) and test.is_exact)]
+        repeats_rows = bool(source.list_field) and any(field.is_multi for field in _varying(source.fields, best.equal))
+        plan = Plan(query, source.declared, ranges, repeats_rows, filters)
         if not best.has_order:
             plan.sorted_by = self._deciding(query.order or (), query)
         elif best.needs_merge:
@@ -185,13 +182,13 @@ class Planner:
         return plan
 
     def _best_path(self, query: Query, avoids_sort: bool, wanted: Sequence[str]) -> _Path:
-        tests = {test.field.name: test for test in reversed(query.tests)}
         if query.source is not None:
-            return _Path(query.source.declared, query.source.fields, [*query.tests], None)
+            return _Path(query.source, [*query.tests], None)
+        tests = {test.field.name: test for test in reversed(query.tests)}
         # A row with an empty list has no entry. Only a condition on that list makes sure that it is not selected.
         usable = [source for source in self._sources if source.list_field is None or source.list_field in tests]
         narrowed = [] if avoids_sort else [source for source in usable if source.fields[0].name in tests]
-        paths = [self._path(source.declared, source.fields, tests, query) for source in narrowed or usable]
+        paths = [self._path(source, tests, query) for source in narrowed or usable]
         if len(paths) == 1:
             return paths[0]
 
@@ -202,14 +199,14 @@ class Planner:
 
     def _covers(self, path: _Path, query: Query, wanted: Sequence[str]) -> bool:
         """True if the entries of an index decide all conditions, and have the wanted fields."""
-        if not wanted or path.index is None or query.functions or any(field.number_of for field in path.fields):
+        index, fields = path.source.declared, path.source.fields
+        if not wanted or index is None or query.functions or any(field.number_of for field in fields):
             return False
         decides = len(path.equal) + (path.bounded is not None) == len(query.tests)
-        return decides and {field.name for field in (*path.fields, *self._key)}.issuperset(wanted)
+        return decides and {field.name for field in (*fields, *self._key)}.issuperset(wanted)
 
-    def _path(
-        self, index: IndexSchema | None, fields: Sequence[SearchField], tests: Mapping[str, FieldTest], query: Query
-    ) -> _Path:
+    def _path(self, source: _Source, tests: Mapping[str, FieldTest], query: Query) -> _Path:
+        fields = source.fields
         equal: list[FieldTest] = []
         bounded = None
         ranges = 1
@@ -225,10 +222,10 @@ class Planner:
             equal.append(test)
         rest = fields[len(equal) :]
         if self._has_order(_varying(fields, equal), rest, query):
-            return _Path(index, fields, equal, bounded)
+            return _Path(source, equal, bounded)
         # A merge compares stored keys, so it can't use ranks.
         can_merge = not any(field.number_of for field in rest) and self._has_order(rest, rest, query)
-        return _Path(index, fields, equal, bounded, has_order=can_merge, needs_merge=can_merge)
+        return _Path(source, equal, bounded, has_order=can_merge, needs_merge=can_merge)
 
     def _has_order(self, varying: Sequence[SearchField], rest: Sequence[SearchField], query: Query) -> bool:
         """True if entries that differ in these fields have the query's order. `rest`: those without given values."""
@@ -291,15 +288,16 @@ def _varying(fields: Sequence[SearchField], equal: Sequence[FieldTest]) -> list[
 
 def _merit(path: _Path, query: Query, covers: bool) -> tuple[int, ...]:
     """The greatest is the best. Among equals, the first declared index wins, and the key is last."""
-    is_unique = path.index is None or (path.index.unique and all(NULL not in (t.values or ()) for t in path.equal))
+    index = path.source.declared
+    is_unique = index is None or (index.unique and all(NULL not in (t.values or ()) for t in path.equal))
     is_narrowed = bool(path.equal or path.bounded)
     return (
-        is_unique and len(path.equal) == len(path.fields),  # Each range has one row at most.
+        is_unique and len(path.equal) == len(path.source.fields),  # Each range has one row at most.
         len(path.equal),
         path.bounded is not None,
         path.has_order,
         not path.needs_merge,
         covers,
-        path.index is None and not is_narrowed,  # An index would only add requests.
+        index is None and not is_narrowed,  # An index would only add requests.
         path.equal == list(query.tests[: len(path.equal)]),  # `find` prefers the order of its keywords.
     )

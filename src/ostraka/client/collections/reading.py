@@ -60,7 +60,7 @@ class _Completion(NamedTuple):
     async def store(self) -> bytes | None:
         """Returns the row's JSON; None if it was not stored. Raises Refused if the next read would then differ."""
         try:
-            return await self.reader.complete(self.key, self.chosen)
+            return await transact_rows(self.reader.client, self.reader.indexes.complete_row, self.key, self.chosen)
         except OstrakaError as error:  # For example, this user may only read.
             row_type = self.reader.row_type
             if all(row_type.decode(self.key, data, self.indexed)[1] == seen for data, seen in self.chosen.items()):
@@ -101,9 +101,6 @@ class RowReader(Generic[Row]):
         elif (stored := await completion.store()) is not None:
             completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
         return await self.indexes.decode(t, key, completed)
-
-    async def complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
-        return await transact_rows(self.client, self.indexes.complete_row, key, chosen)
 
     async def complete_index(self, t: RowTransaction, index: IndexSchema, ranges: Ranges) -> bool:
         """Complete the rows that a lookup would miss, since the index has them under a wrong default.

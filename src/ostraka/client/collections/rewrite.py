@@ -9,13 +9,13 @@ from typing import Any, Final, Generic
 
 import msgspec
 
-from ostraka.client.collections.indexes import Indexes
+from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.keys import KeyField
-from ostraka.client.collections.row_types import Row, RowType
-from ostraka.client.layers import LayerClient
+from ostraka.client.collections.row_types import Row
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.errors import Refused, TooLarge
+from ostraka.model import key_layouts
 from ostraka.values.declarations import fields_of
 from ostraka.values.typed_json import Codec
 from ostraka.values.typed_json.corrections import SUFFIX
@@ -40,20 +40,23 @@ class Rewrite(Generic[Row]):
 
     def __init__(
         self,
-        row_type: RowType[Row],
-        indexes: Indexes,
+        collection: CollectionCore[Row],
         function: Callable[[Any], Row | Awaitable[Row]] | None,
         old_class: type | None,
         remove: Sequence[str],
         converter: Converter | None,
     ) -> None:
+        row_type = collection.row_type
+        if collection.transaction is not None:
+            raise ValueError("a rewrite has its own transactions: call it without within()")
         if isinstance(remove, str):
             raise TypeError(f"remove must be a list: [{remove!r}]")
         kept = _stored_names(row_type.row_class)
         if declared := [name for name in remove if row_type.stored_names(name)[0] in kept]:
             raise ValueError(f"{row_type.row_class.__name__} still has the field {declared[0]}: remove it there first")
         self._type: Final = row_type
-        self._indexes: Final = indexes
+        self._client: Final = collection.client
+        self._indexes: Final = collection.indexes
         self._function: Final = function
         self._converter: Final = converter
         self._reader: Final = Codec(old_class or row_type.row_class)
@@ -61,13 +64,16 @@ class Rewrite(Generic[Row]):
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
         self._step_rows = MAX_STEP_ROWS
 
-    async def run(self, client: LayerClient, key: bytes, report: Callable[[int], object] | None) -> int:
-        """Continue the rewrite whose progress is in this key. Returns its number of rows."""
+    async def run(self, name: str, report: Callable[[int], object] | None) -> int:
+        """Continue the rewrite with this name. Returns its number of rows."""
+        if not isinstance(name, str) or not name:
+            raise TypeError('a rewrite needs a name, under which its progress is stored: rewrite("add-tax", function)')
+        key = self._indexes.name.encode() + key_layouts.REWRITES + name.encode()
         while True:
             rows = self._step_rows
             try:
                 # Not `transactional`: the function gets no transaction, so it may write to other collections.
-                progress = await transact_rows(client, partial(self._step, key=key))
+                progress = await transact_rows(self._client, self._step, key)
             except TooLarge:
                 if rows == 1:
                     raise

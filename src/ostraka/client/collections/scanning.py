@@ -38,7 +38,7 @@ class Scanner:
     def __init__(self, collection: CollectionCore[Any], plan: Plan, batch_rows: int) -> None:
         self._collection: Final = collection
         self._indexes: Final = collection.indexes
-        self._reader: Final = collection.reader
+        self.reader: Final = collection.reader
         self._own: Final = collection.transaction
         self._first_entries: Final[dict[bytes, bytes]] = {}  # By the key of their row: see `_fetch_once`.
         self.name: Final = collection.name
@@ -114,7 +114,7 @@ class Scanner:
         plan = self.plan
         if plan.index is not None and self._own is None:
             # The index is usually ready, so this is checked afterwards, with the schema that comes with the rows.
-            t = await self._reader.transaction()
+            t = await self.reader.transaction()
             entries = self._scan(t, after, page)
             await self._indexes.load_for_lookup(t, entries, page)
             if await self._indexes.is_ready(t, plan.index) and not await self._completes(t):
@@ -130,7 +130,7 @@ class Scanner:
         """As `open`, but the index is checked first, and no rows are read for its entries."""
         checked = await self._checked_transaction()
         self._first_entries.clear()  # A deletion begins again after a compaction, at another revision.
-        self.t = self._view = checked or await self._reader.transaction()
+        self.t = self._view = checked or await self.reader.transaction()
         if checked is None:
             return PairScan([])
         if self._own is not None:  # Otherwise a later page would show the rows again that a loop has moved ahead.
@@ -147,14 +147,14 @@ class Scanner:
         index = self.plan.index
         if index is None or self.defers_completion:
             return False
-        return await self._reader.complete_index(t, index, self.plan.ranges)
+        return await self.reader.complete_index(t, index, self.plan.ranges)
 
     async def has_missed_rows(self, ranges: Ranges) -> bool:
         """After a scan with `defers_completion`: True if it may have missed rows in these ranges."""
         index = self.plan.index
         if index is None or not await self._indexes.is_ready(self.t, index):  # Then the collection is empty.
             return False
-        return await self._reader.complete_index(self.t, index, ranges)
+        return await self.reader.complete_index(self.t, index, ranges)
 
     async def _checked_transaction(self) -> RowTransaction | None:
         """A transaction in which the ranges have all selected rows. None: the collection is empty."""
@@ -189,7 +189,7 @@ class Scanner:
             await self._indexes.schema(self._own)  # It needs a snapshot from now on.
             return self._own
         while True:
-            t = await self._reader.transaction()
+            t = await self.reader.transaction()
             if index is None or await self._indexes.is_ready(t, index):
                 return t
             if await self._indexes.is_needless(t, index):

@@ -22,6 +22,7 @@ from ostraka.values.shapes import set_field
 from ostraka.values.typed_json.nodes import Node
 
 SUFFIX: Final = "@python"
+MARKER: Final = f'{SUFFIX}"'.encode()  # JSON without these bytes has no corrections.
 
 
 def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:

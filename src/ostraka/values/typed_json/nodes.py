@@ -100,6 +100,11 @@ def node_of(value: Any, deep: bool = False) -> Node:
     return root
 
 
+def json_of(value: Any) -> bytes:
+    """The JSON of a value, with all fields."""
+    return msgspec.json.encode(node_of(value).json)
+
+
 def may_omit_defaults(value: Any) -> bool:
     """False if a value has no Struct with `omit_defaults`. This is much faster than a visit of its nodes."""
     try:

@@ -58,17 +58,13 @@ def _can_skip_constructor(kind: Any) -> bool:
     return has_plain_constructor(kind) and not hooks_of(kind) and kind.model_config.get("extra") != "allow"
 
 
-def validate_tables(value: Any) -> None:
-    """Validate all instances of such classes in a decoded value, in place. Raises ValueError."""
-    for record in _tables_in(value):
-        _validate(record)
-        mark_unloaded(record)
+def validate_tables(value: Any, checks: bool) -> None:
+    """Validate all instances of such classes in a decoded value, in place. Raises ValueError.
 
-
-def convert_tables(value: Any) -> None:
-    """As `validate_tables`, without checks: a field that doesn't fit its type keeps its JSON value."""
+    Without `checks`, a field that doesn't fit its type keeps its JSON value.
+    """
     for record in _tables_in(value):
-        _convert(record)
+        (_validate if checks else _convert)(record)
         mark_unloaded(record)
 
 

@@ -102,6 +102,14 @@ def test_a_class_that_parses_its_fields_builds_its_rows(client):
         assert_as_rows(collection_of(client, row_class, [row_class(id=1, value=value)]).where(), "value")
 
 
+@pytest.mark.parametrize("members", [{"LOW": 0.5}, {"YES": True}, {"ONE": 1, "TEXT": "1"}, {"A": "a", "NO": None}])
+def test_so_does_one_with_an_enum_that_only_pydantic_reads(client, members):
+    kind = Enum("Kind", members)
+    row_class = pydantic.create_model("Row", id=(int, ...), value=(kind, ...))
+    rows = collection_of(client, row_class, [row_class(id=n, value=one) for n, one in enumerate(kind)], ["value"])
+    assert_as_rows(rows.where(), "value")
+
+
 def test_a_missing_field_has_the_value_of_its_row(client):
     def version(*fields, indexes=()):
         row_class = make_dataclass("Row", [("id", int), ("owner", str), *fields])
@@ -148,6 +156,17 @@ def test_values_needs_fields_of_the_class(client):
     for names, error in [((), TypeError), ([("id", "owner")], TypeError), (["id", "colour"], ValueError)]:
         with pytest.raises(error, match=r"names of fields|has no field 'colour'"):
             selection.values(*names)
+
+
+def test_values_says_why_it_takes_no_nested_or_excluded_field(client):
+    class Receipt(pydantic.BaseModel):
+        id: int
+        payment: Payment
+        cache: int = pydantic.Field(0, exclude=True)
+
+    for name in ("payment.owner", "cache"):
+        with pytest.raises(ValueError, match=r"only whole, stored fields: id, payment$"):
+            collection_of(client, Receipt, []).where().values(name)
 
 
 def test_asyncio_has_values():

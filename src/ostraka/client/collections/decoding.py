@@ -92,8 +92,9 @@ class Projection:
     def __init__(self, row_type: RowType[Any], names: Sequence[str]) -> None:
         if not names or not all(isinstance(name, str) for name in names):
             raise TypeError('values takes the names of fields, each as its own argument: values("owner", "amount")')
-        row_type.require_fields(dict.fromkeys(names))
         declared = fields_of(row_type.row_class) or {}
+        if unknown := [name for name in names if name not in declared]:
+            raise ValueError(f"values has no field {unknown[0]!r}, only whole, stored fields: {', '.join(declared)}")
         fields = [declared[name] for name in names]
         self._names: Final = names
         self._key_names: Final = row_type.key_names
@@ -107,8 +108,9 @@ class Projection:
             self._types = [reduce(or_, field.types) for field in fields]
             members = [(f"field{number}", kind) for number, kind in enumerate(self._types)]
             stored_names = {f"field{number}": field.stored_name for number, field in enumerate(fields)}
-            self._decode = msgspec.json.Decoder(msgspec.defstruct("Values", members, rename=stored_names)).decode
-            self.indexable = names if kinds.issubset(_TYPES_IN_KEYS) else ()
+            with suppress(TypeError):  # Only pydantic reads an enum of floats, or of several types.
+                self._decode = msgspec.json.Decoder(msgspec.defstruct("Values", members, rename=stored_names)).decode
+                self.indexable = names if kinds.issubset(_TYPES_IN_KEYS) else ()
 
     def of_rows(self, rows: Sequence[Any]) -> list[tuple[Any, ...]]:
         return [tuple([get_field(row, name) for name in self._names]) for row in rows]

@@ -104,6 +104,20 @@ def test_a_table_is_written_with_few_more_calls_than_a_model():
         assert of_table < 2 * of_model
 
 
+def test_a_table_is_stored_in_the_order_of_its_class_whichever_fields_were_given():
+    class Seat(SQLModel, table=True):
+        id: int = Field(primary_key=True)
+        price: float = 1.0
+        label: str = ""
+
+    row_type, whole, partial = RowType(Seat, "id", []), Seat(id=1, price=1.0, label="a"), Seat(id=1, label="a")
+    key, data, _ = row_type.encode(partial)
+    assert data == b'{"id":1,"price":1.0,"label":"a"}'
+    assert calls_of(lambda: row_type.encode(partial)) < 1.2 * calls_of(lambda: row_type.encode(whole))
+    read, _ = row_type.read(key, b'{"label":"a","id":1,"price":1.0}')
+    assert list(read.model_dump()) == ["id", "price", "label"]
+
+
 @pytest.mark.parametrize("kind", TicketColumns.__subclasses__())
 def test_a_table_keeps_its_checks(kind):
     row_type, row = RowType(kind, "id", []), ticket(kind)

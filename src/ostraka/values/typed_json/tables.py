@@ -46,7 +46,7 @@ def decode_table(kind: Any, construct: Callable[[bytes], Any], data: bytes) -> A
             fields = msgspec.json.decode(data, type=dict)
             if fields.keys() == field_infos(kind).keys():
                 record = kind.__mapper__.class_manager.new_instance()
-                vars(record).update(fields)
+                vars(record).update({name: fields[name] for name in field_infos(kind)})
                 getattr(record, FIELDS_SET).update(fields)
                 return record
     return construct(data)

@@ -54,6 +54,7 @@ class Progress(msgspec.Struct):
     ended_at: int = 0
     trace: str = ""  # The context in which the run was started: see `tracing.saved_context`.
     data_digest: str = ""  # That of the first data: see `saga_digest`. Empty: an older release has written the record.
+    is_retried: bool = False  # `retry` was called since the last attempt has begun.
 
     @property
     def is_finished(self) -> bool:
@@ -62,9 +63,8 @@ class Progress(msgspec.Struct):
 
     def without_attempts(self) -> Progress:
         """This record before the first attempt of a step."""
-        return replace(
-            self, attempts=0, crashes=0, began_at=0, wake_at=0, error="", is_waiting=False, needs_retry=False
-        )
+        ready = replace(self, error="", is_waiting=False, needs_retry=False, is_retried=False)
+        return replace(ready, attempts=0, crashes=0, began_at=0, wake_at=0)
 
 
 def encode(progress: Progress) -> bytes:
@@ -99,10 +99,15 @@ def cancelled(progress: Progress) -> Progress:
 
 
 def retried(progress: Progress) -> Progress:
-    """The record of a run that no longer waits or pauses after an attempt. A `sleep_after` is kept."""
+    """The record of a run that no longer waits or pauses after an attempt. A `sleep_after` is kept.
+
+    A running attempt may have missed the reason for the request. So if it fails, another one follows at once.
+    """
     if progress.is_waiting:
         return replace(progress, crashes=0, **_NOT_WAITING)
-    return replace(progress, wake_at=0) if progress.attempts else progress
+    if progress.is_finished or not (progress.attempts or progress.error):  # An undo keeps only its last error.
+        return progress
+    return replace(progress, wake_at=0, is_retried=True)
 
 
 class RunStatus(msgspec.Struct, frozen=True):

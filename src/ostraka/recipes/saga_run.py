@@ -230,7 +230,8 @@ class Run:
             return f"needs {' and '.join(missing)}, which this program lacks: finish it with a version that has more"
         if progress.needs_retry:
             return f"waits after {progress.error}. Mend the step and `retry` the run, or `cancel` it"
-        if not is_running and begun and progress.crashes >= steps[begun[-1]].limits.crashes:
+        is_undo_crashing = not is_running and begun and progress.crashes >= steps[begun[-1]].limits.crashes
+        if is_undo_crashing and not progress.is_retried:
             return f"can't undo {begun[-1]}: {CRASHED}, {progress.crashes} times. Mend the undo, and `retry` the run"
         return ""
 
@@ -280,32 +281,37 @@ class Run:
         level = logging.INFO if isinstance(failed.error, Impossible) else logging.WARNING  # That is a step's decision.
         what = f"attempt {progress.attempts} of the {verb} {name} of {self.stored.key}"
         log.log(level, "%s has failed", what, exc_info=failed.error)
-        await self._after_failure(name, failed)
+        while not await self._after_failure(name, failed):
+            continue
 
-    async def _after_failure(self, name: str, failed: _Failed) -> None:
-        """Pause, or begin to undo the run. Raises the error of an undo after its last attempt."""
+    async def _after_failure(self, name: str, failed: _Failed) -> bool:
+        """Pause, or begin to undo the run. Raises the error of an undo after its last attempt.
+
+        Returns False if another process has edited the record meanwhile. That may change the decision.
+        """
         self.stored.require_lock()
         limits, error = self._steps[name].limits, failed.text(name)
         progress = replace(self.progress, crashes=0, error=error, error_traceback=traceback_text(failed.error))
         if not failed.is_final and limits.allows_attempt(progress):
             pause = limits.pause(progress)
-            if pause > MAX_LOCKED_PAUSE and not (progress.state == RUNNING and progress.failure):
-                await self._save(replace(progress, wake_at=time_after(pause)))
-            elif await self._save(progress):
-                await self.stored.lock.lost.wait(min(pause, MAX_LOCKED_PAUSE))
-        elif isinstance(failed.error, Unencodable) and not progress.failure:  # Workers would repeat it without end.
-            await self._save(replace(progress, is_waiting=True, needs_retry=True))
-        elif progress.state == RUNNING:
-            while not await self._save(
-                self._undoing(name, error, isinstance(failed.error, Impossible), progress.error_traceback)
-            ):
-                continue
+            if pause > MAX_LOCKED_PAUSE:
+                return await self._save(replace(progress, wake_at=time_after(pause)))
+            if is_saved := await self._save(progress):
+                await self.stored.pause(pause)
+            return is_saved
+        if isinstance(failed.error, Unencodable) and not progress.failure:  # Workers would repeat it without end.
+            must_wait = not progress.is_retried
+            return await self._save(replace(progress, is_waiting=must_wait, needs_retry=must_wait))
+        if progress.state == RUNNING:
+            is_impossible = isinstance(failed.error, Impossible)
+            is_saved = await self._save(self._undoing(name, error, is_impossible, progress.error_traceback))
             self.cause = failed.error if self.progress.failure == error else None
-        else:
-            await self._save(
-                replace(progress.without_attempts(), error=error, error_traceback=progress.error_traceback)
-            )
+            return is_saved
+        if progress.is_retried:
+            return await self._save(progress)
+        if await self._save(replace(progress.without_attempts(), error=error)):
             raise failed.error from failed.error.__cause__
+        return False
 
     async def _execute(self, name: str, act: Callable[..., Any]) -> None:
         """Call a step's function, and save the progress. Raises `_Failed`, OutcomeUnknown."""
@@ -315,7 +321,7 @@ class Run:
         except Exception as error:  # noqa: BLE001 - the steps are the user's.
             raise _Failed(error) from None
         try:
-            while not await self.stored.save(self._after(name, step, result), step._writes, has_grown):
+            while not await self.stored.save(self._after(name, step, result, self.progress), step._writes, has_grown):
                 continue  # The run was cancelled meanwhile. The step's undo needs its result.
             self._note_saved()
         except OutcomeUnknown:
@@ -338,7 +344,7 @@ class Run:
                 await (
                     transaction.put(write.key, write.value) if isinstance(write, Put) else transaction.delete(write.key)
                 )
-            if (progress := await stored.put_in(transaction, self._after(name, step, result))) is None:
+            if (progress := await stored.put_in(transaction, partial(self._after, name, step, result))) is None:
                 raise NotOwner(f"another process has changed {stored.key}")
             may_commit = True
             return transaction, progress
@@ -381,9 +387,9 @@ class Run:
         result, is_undo = results.pop(name, None), progress.state == UNDOING
         return Step(f"{stored.key}/{name}", data, results, result, stored.lock.token, progress.attempts, is_undo)
 
-    def _after(self, name: str, step: Step, result: Any) -> Progress:
+    def _after(self, name: str, step: Step, result: Any, before: Progress) -> Progress:
         """The record after a step, or after its undoing. Raises Unencodable."""
-        progress = replace(self.progress.without_attempts(), wake_at=time_after(step._sleep) if step._sleep else 0)
+        progress = replace(before.without_attempts(), wake_at=time_after(step._sleep) if step._sleep else 0)
         if progress.state == UNDOING:
             return _without_result(progress, name)
         try:
@@ -398,8 +404,8 @@ class Run:
 
 def _begun(progress: Progress) -> Progress:
     """The record with the begin of an attempt, which counts as a crash until its end is saved."""
-    began_at = progress.began_at or time_after(0)
-    return replace(progress, attempts=progress.attempts + 1, crashes=progress.crashes + 1, wake_at=0, began_at=began_at)
+    due = replace(progress, wake_at=0, is_retried=False, began_at=progress.began_at or time_after(0))
+    return replace(due, attempts=progress.attempts + 1, crashes=progress.crashes + 1)
 
 
 def _without_result(progress: Progress, name: str) -> Progress:

@@ -12,7 +12,7 @@ from ostraka.client import AsyncTransaction, Delete, Put, Transaction
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.model.ids import SECOND
 from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, require_ordinary, seconds_until, time_after
-from ostraka.recipes.saga_records import Progress
+from ostraka.recipes.saga_records import RUNNING, Progress
 
 if TYPE_CHECKING:
     import typing_extensions  # Type checkers have it. `typing` has defaults since Python 3.13.
@@ -104,11 +104,15 @@ class StepLimits:
 
     def allows_attempt(self, progress: Progress) -> bool:
         """True if another attempt may follow those in this record."""
+        if progress.is_retried:
+            return True
         has_attempts = self.attempts is None or progress.attempts < self.attempts
         return has_attempts and progress.crashes < self.crashes and self._time_left(progress) > 0
 
     def pause(self, progress: Progress) -> float:
-        """The seconds until the next attempt."""
+        """The seconds until the next attempt. There is no pause if the run was retried or cancelled meanwhile."""
+        if progress.is_retried or (progress.state == RUNNING and progress.failure):
+            return 0.0
         return min(backoff(self.retry_delay, progress.attempts, self.max_retry_delay), self._time_left(progress))
 
     def _time_left(self, progress: Progress) -> float:

@@ -49,6 +49,7 @@ from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, enc
 from ostraka.transport import clocks
 
 FAILURE_HEADROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
+MIN_WATCHED_PAUSE: Final = 1.0  # Seconds. A shorter pause is not worth the requests of a watch.
 
 
 class Busy(Exception):
@@ -104,7 +105,7 @@ class StoredRun:
     async def create_in(self, transaction: AsyncTransaction, progress: Progress) -> None:
         """As `create`, in a transaction."""
         if (pair := await transaction.get(self.key)) is None:
-            await self.put_in(transaction, progress)
+            await self.put_in(transaction, lambda _: progress)
         else:
             self._note(pair)
 
@@ -134,6 +135,13 @@ class StoredRun:
         if seconds := seconds_until(self.progress.wake_at):
             await wait_for_any(clocks.sleep(seconds), self._await_change())
 
+    async def pause(self, seconds: float) -> None:
+        """Wait between two attempts, until the lock is lost or the record changes."""
+        if seconds < MIN_WATCHED_PAUSE:
+            await self.lock.lost.wait(seconds)
+        else:
+            await wait_for_any(self.lock.lost.wait(seconds), self._await_change())
+
     async def _await_change(self) -> None:
         while not is_closed(self.client):
             try:
@@ -148,13 +156,18 @@ class StoredRun:
         if self.lock.lost.is_set():
             raise Interrupted(f"another process continues {self.key}, since the lock is lost: {self.lock.lost.reason}")
 
-    async def put_in(self, transaction: AsyncTransaction, progress: Progress) -> Progress | None:
-        """Write the record in a transaction, and return it. None: another process has written it."""
-        end = self._padded_end if self.progress.state == RUNNING else None
+    async def put_in(self, transaction: AsyncTransaction, change: Callable[[Progress], Progress]) -> Progress | None:
+        """Change the record in a transaction, and return it. None: the run was cancelled, or has another owner."""
+        current = self.progress
+        end = self._padded_end if current.state == RUNNING else None
         pairs = (await transaction.range(self.key, end, keys_only=True)).kvs
         if next((pair.mod_revision for pair in pairs if pair.key == self.key.encode()), 0) != self.revision:
-            return None
-        await transaction.put(self.key, record := encode(self._changed(progress)))
+            if (edited := await transaction.get(self.key)) is None:
+                return None
+            current = decode(edited.value)
+            if current.change != self.progress.change or current.failure != self.progress.failure:
+                return None
+        await transaction.put(self.key, record := encode(self._changed(change(current))))
         return decode(record)
 
     async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:

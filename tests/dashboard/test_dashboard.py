@@ -28,7 +28,7 @@ from ostraka.dashboard import application
 from ostraka.dashboard.files import make_page
 from ostraka.harness.cluster import Cluster, free_ports
 from ostraka.recipes import Queue, Registry
-from ostraka.recipes.saga_records import Progress
+from ostraka.recipes.saga_records import NEVER, Progress
 from ostraka.server.basics.records import Records, Report
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
@@ -71,6 +71,8 @@ def add_other_data(client: Client, endpoints: list[str]) -> None:
         for _ in range(3):
             queue.put("cat.jpg")
     client.put("sagas/order/17", msgspec.json.encode(Progress(following="ship", error=HOSTILE)))
+    waits = Progress(steps=["wait for stock", "wait for payment"], tagged={"event stock": b"{}"}, wake_at=NEVER)
+    client.put("sagas/order/17b", msgspec.json.encode(waits))
     client.put("sagas/order/18", "null")
     client.put("sagas/order/19", json.dumps({name: {"toString": 1} for name in ("state", "error", "wake_at")}))
     client.put("mail/settings", "a plain key beside the instances")
@@ -161,7 +163,7 @@ def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monke
         ("bucket@carts", ["ada", HOSTILE]),
         ("bucket@carts/=ada", ["ada", HOSTILE]),
         ("queues", ["work/thumbnails", "\n3\n"]),
-        ("sagas", ["order/17", "running", "ship", HOSTILE, "unreadable"]),
+        ("sagas", ["order/17", "running", "ship", HOSTILE, "sleeping", "payment", "unreadable"]),
         ("registries", ["mail", "10.0.0.7:25"]),
     ],
 )

@@ -145,7 +145,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     ),
     "lock": Command("commands.data.locks.lock", "hold a lock while a command runs"),
     "elect": Command("commands.data.locks.elect", "be a candidate in a leader election, or observe it"),
-    "saga": Command("commands.data.saga.saga", "list the runs of sagas, or show, cancel or retry one"),
+    "saga": Command("commands.data.saga.saga", "list the runs of sagas, or show, cancel, retry or signal one"),
     "status": Command("commands.admin.status.status", "show the status of each endpoint"),
     "doctor": Command(
         "commands.admin.doctor.doctor", "find problems of a cluster, each with its cause and the next step"

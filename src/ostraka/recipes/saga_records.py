@@ -12,7 +12,7 @@ from msgspec.structs import asdict, replace
 from ostraka.client import KeyValue
 from ostraka.model import key_layouts
 from ostraka.model.ids import SECOND
-from ostraka.recipes.base import seconds_until
+from ostraka.recipes.base import seconds_until, time_after
 
 RECORDS: Final = key_layouts.SAGAS.decode()
 DATA: Final = ""  # The name of the saga's data among the results. No step has it.
@@ -21,6 +21,13 @@ RUNNING, UNDOING, DONE, UNDONE = "running", "undoing", "done", "undone"
 SLEEPING, WAITING, UNREADABLE = "sleeping", "waiting", "unreadable"  # Only a `RunStatus` has these states.
 STATES: Final = (RUNNING, SLEEPING, WAITING, UNDOING, DONE, UNDONE, UNREADABLE)
 CANCELLED: Final = "the run was cancelled"
+NEVER: Final = (1 << 63) - 1  # The `wake_at` of a wait without a timeout.
+
+# Older releases drop unknown fields when they rewrite a record. So waits and events are in fields that they keep.
+WAIT: Final = "wait for "
+"""With an event's name, an entry of `steps`. Older releases lack this step, so they don't continue the run."""
+EVENT: Final = "event "
+"""With an event's name, the key of its `StoredEvent` in `tagged`."""
 
 _NOT_WAITING: Final[dict[str, Any]] = {"error": "", "error_traceback": "", "is_waiting": False, "needs_retry": False}
 _FENCE: Final = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
@@ -61,10 +68,47 @@ class Progress(msgspec.Struct):
         """True if the run is done or undone."""
         return self.state not in (RUNNING, UNDOING)
 
+    @property
+    def step_names(self) -> list[str]:
+        """The `steps` without the waits."""
+        return [step for step in self.steps if not step.startswith(WAIT)]
+
+    @property
+    def awaited(self) -> str:
+        """The name of the event that the run waits for. Empty: none. Its timeout is `wake_at`."""
+        if self.state != RUNNING:
+            return ""
+        names = (step.removeprefix(WAIT) for step in self.steps if step.startswith(WAIT))
+        return next((name for name in names if EVENT + name not in self.tagged), "")
+
     def without_attempts(self) -> Progress:
         """This record before the first attempt of a step."""
         ready = replace(self, error="", is_waiting=False, needs_retry=False, is_retried=False)
         return replace(ready, attempts=0, crashes=0, began_at=0, wake_at=0)
+
+
+class StoredEvent(msgspec.Struct, frozen=True):
+    """The value of an event, in the two forms of a step's result. It is stored in JSON."""
+
+    value: Any
+    tagged: bytes  # Empty: JSON does not change the value.
+    digest: str  # It tells a repetition from another value: see `saga_digest`.
+
+
+def events_of(progress: Progress) -> dict[str, StoredEvent]:
+    """The events of a run by their names."""
+    return {
+        key.removeprefix(EVENT): msgspec.json.decode(event, type=StoredEvent)
+        for key, event in progress.tagged.items()
+        if key.startswith(EVENT)
+    }
+
+
+def checked_event_name(name: str) -> str:
+    """Return the name of an event. Raises ValueError."""
+    if not isinstance(name, str) or not name:
+        raise ValueError(f'the name of an event is a text, such as "payment", not {name!r}')
+    return name
 
 
 def encode(progress: Progress) -> bytes:
@@ -110,6 +154,25 @@ def retried(progress: Progress) -> Progress:
     return replace(progress, wake_at=0, is_retried=True)
 
 
+def awaiting(progress: Progress, name: str, timeout: float | None) -> Progress:
+    """The record of a run that goes on only with this event. If it has the event already, it does not sleep."""
+    progress = replace(progress, steps=[*dict.fromkeys([*progress.steps, WAIT + name])])
+    if not progress.awaited:
+        return progress
+    return replace(progress, wake_at=NEVER if timeout is None else time_after(timeout))
+
+
+def signalled(name: str, event: StoredEvent, progress: Progress) -> Progress:
+    """The record with an event. It stays as it is if it has this name, or if no step or not every undo could see it.
+
+    No clock is read: an event wins against its timeout unless a worker has saved that first.
+    """
+    if progress.state != RUNNING or progress.failure or EVENT + name in progress.tagged:
+        return progress
+    wake_at = 0 if progress.awaited == name else progress.wake_at
+    return replace(progress, tagged=progress.tagged | {EVENT + name: msgspec.json.encode(event)}, wake_at=wake_at)
+
+
 class RunStatus(msgspec.Struct, frozen=True):
     """The status of one run of a saga."""
 
@@ -124,7 +187,9 @@ class RunStatus(msgspec.Struct, frozen=True):
     error: str = ""
     """The reason why the run waits, or the last error of that step, or else the reason why the run is undone."""
     wakes_at: datetime | None = None
-    """The end of its sleep, or of the pause after a failed attempt."""
+    """The end of its sleep, of its wait for an event, or of the pause after a failed attempt."""
+    waits_for: str = ""
+    """The name of the event until which it sleeps."""
 
 
 class RunDetails(RunStatus, frozen=True):
@@ -146,6 +211,8 @@ class RunDetails(RunStatus, frozen=True):
     """The time of `run` or `start`. None: a release before 0.5.0 has worked on the run."""
     ended_at: datetime | None = None
     """The time at which it was done or undone."""
+    events: dict[str, Any] = {}
+    """The values of the events that were sent to it."""
 
 
 def status_of(record: KeyValue) -> RunStatus:
@@ -158,14 +225,18 @@ def status_of(record: KeyValue) -> RunStatus:
         return RunStatus(saga, run_id, UNREADABLE, error=str(error))
     step = next(reversed(progress.results), "") if progress.state == UNDOING else progress.following
     state = SLEEPING if wakes_at else WAITING if progress.is_waiting else progress.state
-    return RunStatus(saga, run_id, state, step, progress.error or progress.failure, wakes_at)
+    if progress.wake_at == NEVER:
+        wakes_at = None
+    return RunStatus(saga, run_id, state, step, progress.error or progress.failure, wakes_at, progress.awaited)
 
 
 def details_of(record: KeyValue) -> RunDetails:
     """The status and the values of the run with this record."""
     status = status_of(record)
     progress = Progress() if status.state == UNREADABLE else decode(record.value)
-    details = {name: getattr(progress, name) for name in ("steps", "attempts", "failure", "data", "results")}
+    details = {name: getattr(progress, name) for name in ("attempts", "failure", "data", "results")}
+    details["steps"] = progress.step_names
+    details["events"] = {name: event.value for name, event in events_of(progress).items()}
     details["traceback"] = progress.error_traceback if progress.error else progress.failure_traceback
     for name in ("started_at", "ended_at"):
         with contextlib.suppress(ValueError, OverflowError, OSError):

@@ -42,7 +42,7 @@ from ostraka.recipes.base import (
     traceback_text,
 )
 from ostraka.recipes.saga_digest import digest_of
-from ostraka.recipes.saga_records import DATA, DONE, RECORDS, RUNNING, UNDOING, UNDONE, Progress
+from ostraka.recipes.saga_records import DATA, DONE, RECORDS, RUNNING, UNDOING, UNDONE, Progress, awaiting
 from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, takes_transaction
 from ostraka.recipes.saga_store import StoredRun
 from ostraka.recipes.saga_values import RecordValues
@@ -166,6 +166,9 @@ class Run:
         is_prepared, self._is_prepared = self._is_prepared, False
         if is_running and progress.failure:
             await self._save(self._undoing(name, progress.failure))
+        elif event := progress.awaited:  # Its sleep has ended. If the event is saved first, this save fails.
+            failure = f"{next(reversed(progress.results))}: the event {event} did not arrive before its timeout"
+            await self._save(self._undoing("", failure))
         elif is_prepared:
             await self._attempt(name, self._steps[name].do)
         elif not name:
@@ -221,7 +224,8 @@ class Run:
                 "finish the run with its former steps, and give a changed saga another name"
             )
         if is_running:
-            missing = [f"the step {name}" for name in progress.steps if name not in steps and not progress.failure]
+            needed = [] if progress.failure else progress.step_names
+            missing = [f"the step {name}" for name in needed if name not in steps]
         else:
             missing = [
                 f"the undo of {name}" for name in begun if name in progress.undos and not steps[name].compensation
@@ -332,6 +336,7 @@ class Run:
     async def _execute_in_transaction(self, name: str, act: Callable[..., Any]) -> None:
         """As `_execute`, but the function's transaction saves the progress."""
         may_commit, stored = False, self.stored
+        self.values.events(self.progress)  # One may have come during the last step. An unknown class fails no step.
 
         @stored.client.transactional
         async def execute(transaction: AsyncTransaction) -> tuple[AsyncTransaction, Progress]:
@@ -385,7 +390,8 @@ class Run:
         progress, stored = self.progress, self.stored
         data, results = self.values.value(progress, DATA), self.values.results(progress)
         result, is_undo = results.pop(name, None), progress.state == UNDOING
-        return Step(f"{stored.key}/{name}", data, results, result, stored.lock.token, progress.attempts, is_undo)
+        request_id, events = f"{stored.key}/{name}", self.values.events(progress)
+        return Step(request_id, data, results, result, stored.lock.token, progress.attempts, is_undo, events)
 
     def _after(self, name: str, step: Step, result: Any, before: Progress) -> Progress:
         """The record after a step, or after its undoing. Raises Unencodable."""
@@ -398,7 +404,10 @@ class Run:
                 self.values.value(progress, changed)  # The next step must be able to read them.
         except Exception as error:  # Serializers and validators are the user's.
             raise Unencodable(error_text(error)) from error
-        progress = replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress
+        if progress.failure:
+            progress = replace(progress, state=UNDOING, wake_at=0)
+        elif step._awaited:
+            progress = awaiting(progress, step._awaited, step._wait_timeout)
         return self._prepared(self._with_steps(progress))
 
 

@@ -12,7 +12,7 @@ from ostraka.client import AsyncTransaction, Delete, Put, Transaction
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.model.ids import SECOND
 from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, require_ordinary, seconds_until, time_after
-from ostraka.recipes.saga_records import RUNNING, Progress
+from ostraka.recipes.saga_records import RUNNING, Progress, checked_event_name
 
 if TYPE_CHECKING:
     import typing_extensions  # Type checkers have it. `typing` has defaults since Python 3.13.
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     Data = typing_extensions.TypeVar("Data", default=Any)
 else:
     Data = TypeVar("Data")
+
+_ONE_WAIT: Final = "a step can sleep, or wait for one event: give each further wait a step of its own"
 
 
 class Impossible(Exception):
@@ -41,6 +43,7 @@ class Step(Generic[Data]):
         token: int,
         attempt: int = 1,
         is_undo: bool = False,
+        events: dict[str, Any] | None = None,
     ) -> None:
         self.id: Final = request_id
         """The id of the step's request. An undo gets the same, so that it can name the request that it undoes."""
@@ -56,16 +59,38 @@ class Step(Generic[Data]):
         """The results of the completed steps, by their names."""
         self.result: Final = result
         """The result of a step that is undone. None: the step has failed, and may have been executed in part."""
+        self.events: Final = events or {}
+        """The values of the events that the run had when this attempt began, by their names: see `Saga.signal`."""
         self.token: Final = token
         """The fencing token, which increases when another process continues the saga. Systems can refuse lower ones."""
         self._writes: Final[list[Put | Delete]] = []
+        self._is_undo: Final = is_undo
         self._sleep = 0.0
+        self._awaited = ""  # The name of an event.
+        self._wait_timeout: float | None = None
 
     def sleep_after(self, seconds: Seconds) -> None:
         """Let the run sleep when this step is completed. The time is saved, and no process is needed until then."""
         seconds = in_seconds(seconds)
         time_after(seconds)  # Raises ValueError.
+        if self._awaited:
+            raise ValueError(_ONE_WAIT)
         self._sleep = seconds
+
+    def wait_after(self, event: str, *, timeout: Seconds | None = None) -> None:
+        """Let the run sleep when this step is completed, until it has an event with this name: see `Saga.signal`.
+
+        The event may have come before. Later steps find its value in `events`.
+        `timeout`: seconds after which this step has failed, so that the run is undone; None: no limit.
+        """
+        event, seconds = checked_event_name(event), in_seconds(timeout)
+        time_after(seconds or 0)  # Raises ValueError.
+        if self._is_undo:
+            raise ValueError("an undo can't wait for an event, since a run that is being undone accepts none")
+        if self._sleep or self._awaited not in ("", event):
+            raise ValueError(_ONE_WAIT)
+        self._awaited = event
+        self._wait_timeout = seconds
 
     def put(self, key: str | bytes, value: str | bytes) -> None:
         """Set a key when this step is completed. This happens exactly once, together with the saga's progress."""

@@ -1,7 +1,7 @@
 """The record of one run in the database, with its lock.
 
-The owner of the lock writes the record. Others may only cancel or retry the run. The owner notices that at its next
-write, and decides again.
+The owner of the lock writes the record. Others may only cancel or retry the run, or add an event. The owner notices
+that at its next write, and decides again.
 """
 
 from __future__ import annotations
@@ -112,26 +112,43 @@ class StoredRun:
     def _note(self, pair: KeyValue) -> None:
         self.revision, self.progress = pair.mod_revision, decode(pair.value)
 
-    async def edit(self, change: Callable[[Progress], Progress]) -> Progress:
-        """Apply a function without the lock, until it changes nothing. Returns the record. Raises KeyNotFound."""
+    async def edit(self, change: Callable[[Progress], Progress], has_grown: bool = False) -> Progress:
+        """Apply a function without the lock, until it changes nothing. Returns the record. Raises KeyNotFound.
+
+        `has_grown`: the record must leave headroom for a failure.
+        """
         is_doubtful = False
         while True:
             with after_effect(f"{self.key} may have been changed") if is_doubtful else contextlib.nullcontext():
-                try:
-                    if not await self.load():
-                        raise KeyNotFound(f"there is no run {self.key}: `ostraka saga` lists the runs")
-                except (ValueError, msgspec.DecodeError) as error:
-                    raise Refused(f"{self.key} is not the record of a run, and was not changed: {error}") from None
+                self._note_for_edit(await self.client.get(self.key))
                 if (changed := change(self.progress)) == self.progress:
                     return changed
                 txn = Txn().when(ModRevision(self.key) == self.revision).then(Put(self.key, encode(changed)))
+                if has_grown:
+                    txn = txn.when(Value(self.key) != self._padded_end)
                 done, was_repeated = await commit(self.client, txn)
             if done.succeeded:
                 return changed
             is_doubtful |= was_repeated
 
+    async def edit_in(self, transaction: AsyncTransaction, change: Callable[[Progress], Progress]) -> Progress:
+        """As `edit` with `has_grown`, in a transaction."""
+        pairs = (await transaction.range(self.key, self._padded_end)).kvs
+        self._note_for_edit(next((pair for pair in pairs if pair.key == self.key.encode()), None))
+        if (changed := change(self.progress)) != self.progress:
+            await transaction.put(self.key, encode(changed))
+        return changed
+
+    def _note_for_edit(self, pair: KeyValue | None) -> None:
+        if pair is None:
+            raise KeyNotFound(f"there is no run {self.key}: `ostraka saga` lists the runs")
+        try:
+            self._note(pair)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise Refused(f"{self.key} is not the record of a run, and was not changed: {error}") from None
+
     async def sleep(self) -> None:
-        """Wait until the run wakes up, or until its record changes, because it may be cancelled."""
+        """Wait until the run wakes up, or until its record changes, as after an event or a cancellation."""
         if seconds := seconds_until(self.progress.wake_at):
             await wait_for_any(clocks.sleep(seconds), self._await_change())
 
@@ -173,7 +190,7 @@ class StoredRun:
     async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:
         """Write the record and a step's writes in one transaction. `has_grown`: it must leave headroom for a failure.
 
-        Returns False, and loads the record instead, if the run was started, cancelled or retried meanwhile.
+        Returns False, and loads the record instead, if the run was started or edited meanwhile.
         Raises Interrupted if the lock is lost: then another process continues the saga.
         """
         return await once_more_if_cancelled(partial(self._write, self._changed(progress), writes, has_grown))

@@ -37,7 +37,7 @@ class SagaWorker(AsyncMirror):
         self._resume: Final = resume
         self._slots: Final = asyncio.Semaphore(concurrency)
         self._tasks: Final[dict[bytes, asyncio.Task[None]]] = {}
-        self._edited: Final[dict[bytes, asyncio.Event]] = {}  # Set when a run is cancelled or retried.
+        self._edited: Final[dict[bytes, asyncio.Event]] = {}  # Set when a run is cancelled, retried or signalled.
         self._jitter = 0.0  # Maximum seconds before a look at a run.
         self._first_omitted = 0  # The earliest end of a sleep among the records that are not kept; 0: there is none.
 
@@ -69,10 +69,14 @@ class SagaWorker(AsyncMirror):
     def _notice(self, change: Change) -> None:
         key = self.prefix + change.key.encode()
         self._attend(key)
-        if key in self._edited and change.value and change.previous:
-            with contextlib.suppress(ValueError, msgspec.DecodeError):
-                if decode(change.value.encode()).change == decode(change.previous.encode()).change:
-                    self._edited[key].set()
+        if key not in self._edited or not change.value:
+            return
+        if not change.previous or change.after_gap:  # The task may still pause from before a long sleep, or the gap.
+            self._edited[key].set()
+            return
+        with contextlib.suppress(ValueError, msgspec.DecodeError):
+            if decode(change.value.encode()).change == decode(change.previous.encode()).change:
+                self._edited[key].set()
 
     def _attend(self, key: bytes) -> None:
         if key in self.pairs and key not in self._tasks:

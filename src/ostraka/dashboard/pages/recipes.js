@@ -8,6 +8,9 @@ const MAX_SEARCHES = 100; // Its requests.
 const MAX_QUEUES = 50;
 const SAGAS = "sagas/";
 const SAGA_PAGE = 200; // Runs.
+const SAGA_WAIT = "wait for "; // See `WAIT`, `EVENT` and `NEVER` in saga_records.py.
+const SAGA_EVENT = "event ";
+const SAGA_NEVER = 2 ** 63;
 
 const folderEnd = (folder) => `${folder.slice(0, -1)}0`; // "0" follows the slash.
 
@@ -86,13 +89,24 @@ async function queues(chosen) {
   ];
 }
 
+// The name of the event that a run waits for, if there is one.
+function awaitedEvent({ state, steps, tagged }) {
+  if (state !== "running" || !Array.isArray(steps)) return undefined;
+  const waits = steps.filter((step) => typeof step === "string" && step.startsWith(SAGA_WAIT));
+  return waits.map((step) => step.slice(SAGA_WAIT.length)).find((name) => !tagged?.[SAGA_EVENT + name]);
+}
+
 // The status of a run, as `ostraka saga` shows it.
 function sagaRun(pair) {
-  const { state = "unreadable", following, results, error, failure, wake_at, is_waiting } = fieldsOf(pair);
+  const fields = fieldsOf(pair);
+  const { state = "unreadable", following, results, error, failure, wake_at, is_waiting } = fields;
+  const isSleeping = typeof wake_at === "number" && wake_at / 1e6 > Date.now();
+  const until = isSleeping && wake_at < SAGA_NEVER ? ` until ${new Date(wake_at / 1e6).toLocaleString()}` : "";
   return {
     key: fromBase64(pair.key),
-    state: typeof wake_at === "number" && wake_at / 1e6 > Date.now() ? `sleeping until ${new Date(wake_at / 1e6).toLocaleString()}` : is_waiting ? "waiting" : fieldText(state),
+    state: isSleeping ? `sleeping${until}` : is_waiting ? "waiting" : fieldText(state),
     step: fieldText(state === "undoing" ? Object.keys(results ?? {}).at(-1) : following),
+    event: fieldText(awaitedEvent(fields)),
     error: fieldText(error || failure || ""),
   };
 }
@@ -109,6 +123,7 @@ async function sagas(start) {
       ["Run", (each) => link(shown(each.key.slice(SAGAS.length)), "key", each.key)],
       ["State", (each) => element("span", { class: each.error ? "doubt" : each.state === "done" && "good" }, each.state)],
       ["Next step", (each) => each.step],
+      ["Waits for", (each) => each.event],
       ["Last error", (each) => each.error],
     ], pairs.slice(0, SAGA_PAGE).map(sagaRun), "There are no runs of sagas.", "cards pairs"),
     pairs.length > SAGA_PAGE && element("p", {}, link("More", "sagas", fromBase64(pairs[SAGA_PAGE].key))),

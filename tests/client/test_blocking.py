@@ -15,13 +15,13 @@ from unittest.mock import AsyncMock, create_autospec
 import pytest
 
 import ostraka.client
-from ostraka.client import Client, blocking, kv, lease, locks, threads, transactions, watch
+from ostraka.client import Client, blocking, blocking_kv, kv, lease, locks, threads, transactions, watch
 from ostraka.errors import NotExecuted
 from ostraka.recipes import AsyncQueue, Queue
 from tests.timeouts import NEVER_REACHED
 
 PAIRS = [
-    (found, getattr(blocking, name.removeprefix("Async")))
+    (found, (vars(blocking) | vars(blocking_kv))[name.removeprefix("Async")])
     for module in (ostraka.client, kv, lease, locks, transactions, watch)
     for name, found in sorted(vars(module).items())
     if (name.startswith("Async") and found.__module__ == module.__name__) or name in ("AsyncClient", "AsyncSession")

@@ -49,6 +49,7 @@ class SagaWorker(AsyncMirror):
                 async with self:
                     for key in self.pairs:
                         self._attend(key)
+                        self._edited[key].set()  # The watch has missed the edits during the read.
                     while not self._first_omitted or seconds_until(self._first_omitted) > HORIZON / 4:
                         if await self.lost.wait(MAX_PAUSE):
                             raise NotOwner(f"the worker of {self.prefix!r} gets no more changes: {self.lost.reason}")

@@ -178,6 +178,21 @@ async def test_the_prefixes_in_the_manual_are_enough_and_each_is_named_if_it_is_
 
 
 @ON_OSTRAKA
+@pytest.mark.parametrize("keyspace", ["default", "sharded"])
+async def test_the_sender_of_an_event_needs_only_the_records_of_its_saga(root, endpoint, keyspace):
+    saga = recipes.Saga("trip")
+    await change_role(endpoint, keyspace, "sagas/trip/")
+    async with AsyncClient(endpoint, user="app", password="p", keyspace=keyspace) as client:
+        await saga.start(client, "1")
+        await saga.signal(client, "1", "payment", 5)
+        async with client.transaction() as t:
+            await saga.signal(client, "1", "delivery", transaction=t)
+        assert (await saga.status(client, "1")).events == {"payment": 5, "delivery": None}
+        with pytest.raises(PermissionDenied, match="sagas/order/1"):
+            await recipes.Saga("order").signal(client, "1", "payment")
+
+
+@ON_OSTRAKA
 async def test_an_error_names_the_keys_of_a_transaction_without_values(root, endpoint):
     await change_role(endpoint, "default", "shop/")
     async with AsyncClient(endpoint, user="app", password="p", keyspace="default") as client:

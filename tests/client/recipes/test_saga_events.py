@@ -1,6 +1,7 @@
 """A run waits for an event: no event is lost, a repeated one counts once, and either it or its timeout wins."""
 
 import asyncio
+import contextlib
 import json
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
@@ -14,6 +15,7 @@ from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
 from ostraka.errors import ConfigurationError, KeyNotFound, Refused, TooLarge, Undone
 from ostraka.recipes import Saga, Step, saga_worker
+from tests.client.conftest import IS_SHARDED
 from tests.client.workers import clock as clock
 from tests.client.workers import member as member
 
@@ -208,6 +210,71 @@ async def test_an_event_wakes_its_run_without_polling(member, shop, monkeypatch,
     assert shop.shipped == [5]
 
 
+async def test_an_event_wakes_its_run_while_the_worker_reads_all_runs_again(member, shop, clock, monkeypatch):
+    async def read_after_event():
+        await shop.saga.signal(client, "1", "payment", 5)
+        return await read()
+
+    async def check():
+        await asyncio.sleep(pause / 2)
+        await shop.begin_wait(client, 1000)  # So this run's pause ends half a pause after the worker's.
+        await asyncio.sleep(1)
+        worker._read = read_after_event
+        clock.seconds += 990  # The omitted run is due soon.
+        await asyncio.sleep(pause / 2)
+        assert shop.shipped == [5]
+
+    monkeypatch.setattr(saga_worker, "MAX_PAUSE", pause := 10)
+    async with AsyncClient(member) as client:
+        await shop.begin_wait(client, saga_worker.HORIZON + 1, "omitted")
+        worker = saga_worker.SagaWorker(client, "sagas/trip/", lambda run_id: shop.saga._resume(client, run_id), 4)
+        read = worker._read
+        await wait_for_any(worker.work(), check())
+
+
+async def test_waiting_runs_cause_no_requests_and_distant_ones_no_tasks(member, shop, monkeypatch):
+    async def check():
+        await asyncio.sleep(1)
+        client._calls.unary = lambda *arguments, **options: requests.append(arguments)
+        await asyncio.sleep(3 * saga_worker.MAX_PAUSE)
+        assert requests == [] and [*worker._tasks] == [b"sagas/trip/600"]
+
+    monkeypatch.setattr(saga_worker, "MAX_PAUSE", 1)
+    async with AsyncClient(member) as client:
+        for timeout in (600, HOUR, None):
+            await shop.begin_wait(client, timeout, str(timeout))
+        worker = saga_worker.SagaWorker(client, "sagas/trip/", lambda run_id: shop.saga._resume(client, run_id), 4)
+        requests = []
+        await wait_for_any(worker.work(), check())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_the_largest_event_leaves_space_to_undo_its_run(member, shop, clock, in_transaction):
+    def is_accepted(size):
+        shop.saga.start(client, str(size), HOUR)
+        shop.saga.resume(client)
+        try:
+            with client.transaction() if in_transaction else contextlib.nullcontext() as t:
+                shop.saga.signal(client, str(size), "note", "x" * size, transaction=t)
+        except TooLarge:
+            return False
+        return True
+
+    with Client(member) as client:
+        accepted, refused = 1_160_000, 1_180_000  # Base64 adds a third to the server's limit of 1.5 MiB.
+        while refused - accepted > 50:
+            if is_accepted(size := (accepted + refused) // 2):
+                accepted = size
+                clock.seconds += HOUR
+                with pytest.raises(Undone, match="did not arrive"):
+                    shop.saga.run(client, str(size))
+            else:
+                refused = size
+            client.delete(prefix="sagas/")
+    assert 1_160_000 < accepted < refused < 1_180_000
+
+
 def test_an_event_commits_with_its_transaction(member, shop):
     with Client(member) as client:
         shop.saga.start(client, "1")
@@ -285,11 +352,12 @@ def test_a_wait_that_would_be_skipped_is_refused(act, text):
 def test_the_command_shows_the_wait_and_sends_the_event(member, shop, capsys):
     def command(*arguments):
         try:
-            code = main(["saga", "trip", "--endpoints", member, *arguments])
+            code = main(["saga", "trip", "--endpoints", member, "--keyspace", keyspace, *arguments])
         except SystemExit as end:
             code = end.code
         return code, "".join(capsys.readouterr())
 
+    keyspace = "sharded" if IS_SHARDED else "default"
     with Client(member) as client:
         shop.saga.start(client, "1")
         shop.saga.resume(client)

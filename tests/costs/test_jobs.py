@@ -133,6 +133,16 @@ def test_a_restore_writes_each_value_once_and_reads_none(work, keys, tmp_path):
     assert 1 < work["written"] / (keys * LARGE) < 1.1 and work["read"] < LARGE
 
 
+@pytest.mark.parametrize("versions", [2, 10])
+def test_a_restore_writes_no_replaced_value(work, versions, tmp_path, monkeypatch):
+    monkeypatch.setattr("ostraka.backup.restoring.restore.COMMIT_CHANGES", KEYS)
+    (tmp_path / "db").write_bytes(b"".join(default_backup(writes(KEYS, versions, LARGE), has_history=True)))
+    table = MvccTable(new_store(), P, is_plain=True)
+    work.clear()
+    assert fill(table, table.commit, open_backup(tmp_path / "db"), None, True).keys == KEYS
+    assert 1 < work["written"] / (KEYS * LARGE) < 1.1 and work["read"] < LARGE
+
+
 @pytest.mark.parametrize("keys", [KEYS, 10 * KEYS])
 def test_a_snapshot_for_a_new_member_reads_and_sends_each_value_once(work, keys):
     held = HeldSnapshot(APPLIED, new_store(writes(keys, 1, LARGE)).pin(P), 256 << 10, 0)

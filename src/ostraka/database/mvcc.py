@@ -288,7 +288,7 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
 def append_after(table: Table, current_row: bytes | None, deletion: bytes | None, pair: KeyValue, sub: int) -> None:
     """`append_change` for a caller that knows the key's rows `c` and `d`."""
     key = pair.key
-    row = restored_row(current_row or deletion, pair, sub)
+    row = row_of(restored_header(current_row or deletion, pair, sub), pair)
     table.put(layout.HISTORY + change_id_of(row), row)
     if pair.version:
         table.put(layout.CURRENT + key, row)
@@ -304,12 +304,16 @@ def append_after(table: Table, current_row: bytes | None, deletion: bytes | None
         lease.move_key(table, key, before, now)
 
 
-def restored_row(previous: bytes | None, pair: KeyValue, sub: int) -> bytes:
-    """The row for `append_change`. `previous`: the key's last row so far."""
+def restored_header(previous: bytes | None, pair: KeyValue, sub: int) -> bytes:
+    """The header for `append_change`. `previous`: the key's last row so far, or only its header."""
     change_id = encode_change_id(pair.mod_revision, sub)
     if previous is None and pair.version != 1:  # The previous change was compacted, so the link leads nowhere.
-        return _SHORT_HEADERS[1] + change_id + _NO_LINK + _encode(pair)
-    return next_header(previous, change_id) + _encode(pair)
+        return _SHORT_HEADERS[1] + change_id + _NO_LINK
+    return next_header(previous, change_id)
+
+
+def row_of(header: bytes, pair: KeyValue) -> bytes:
+    return header + _encode(pair)
 
 
 def rebuild_indexes(table: Table) -> Iterator[None]:

@@ -20,3 +20,8 @@ class SeenKeys:
         after = before | 1 << (bit & 7)
         self._bytes[bit >> 3] = after
         return after == before
+
+    def may_have(self, key: bytes) -> bool:
+        """False if this key was certainly not added."""
+        bit = crc32(key) % self._bits
+        return self._bytes[bit >> 3] & 1 << (bit & 7) != 0

@@ -59,6 +59,8 @@ _LEAF_ROW: Final = Struct("<IIII")
 _BRANCH_ROW: Final = Struct("<IIQ")
 """The header of a branch's row: offset of the key from this header, size of the key, number of the page below."""
 
+_Choose = Callable[[list[int]], list[int]]
+_SAMPLED_BRANCHES: Final = 8  # Maximum number of pages below each branch that a sample reads.
 _BLOCK_BYTES: Final = 1 << 20
 _MAX_DEPTH: Final = 64  # Levels of a tree. A file of etcd has less than ten.
 
@@ -255,6 +257,18 @@ def _fnv1a(data: bytes) -> bytes:
 # ---- Reading ---------------------------------------------------------------------------------------------------------
 
 
+def _all(pages: list[int]) -> list[int]:
+    return pages
+
+
+def _reversed(pages: list[int]) -> list[int]:
+    return pages[::-1]
+
+
+def _spread(pages: list[int]) -> list[int]:
+    return pages[:: -(len(pages) // _SAMPLED_BRANCHES + 1)]
+
+
 class BboltFile:
     """A file that is open for reading. All methods raise Corruption, with the position, if the file is damaged."""
 
@@ -293,10 +307,16 @@ class BboltFile:
 
     def last_key(self, bucket: bytes) -> bytes:
         """The highest key of a bucket; empty if it has none. This reads only one leaf."""
-        value = {name: value for name, _, value in self._tree(self._root)}[bucket]
-        root, _ = _BUCKET.unpack_from(value)
-        number, page = next(self._leaves(root, 0, reverse=True)) if root else (0, value[_BUCKET.size :])
+        number, page = next(self._bucket_leaves(bucket, _reversed))
         return max([key for key, _, _ in self._page_rows(number, page)], default=b"")
+
+    def sample(self, bucket: bytes) -> Iterator[Row]:
+        """The rows of a few leaves that are spread over a bucket. A missing bucket has none."""
+        if bucket not in dict(self.buckets()):
+            return
+        for number, page in self._bucket_leaves(bucket, _spread):
+            for key, _, value in self._page_rows(number, page):
+                yield key, value
 
     def blocks(self) -> Iterator[memoryview]:
         """The bytes of all pages, in blocks."""
@@ -313,6 +333,11 @@ class BboltFile:
                 digest.update(block)
             self._digest = digest.digest()
         return self._digest
+
+    def _bucket_leaves(self, bucket: bytes, choose: _Choose) -> Iterator[tuple[int, bytes]]:
+        value = {name: value for name, _, value in self._tree(self._root)}[bucket]
+        root, _ = _BUCKET.unpack_from(value)
+        return self._leaves(root, 0, choose) if root else iter([(0, value[_BUCKET.size :])])
 
     def _bucket_rows(self, bucket: bytes) -> Iterator[Row]:
         root, _ = _BUCKET.unpack_from(bucket)
@@ -339,15 +364,15 @@ class BboltFile:
         The keys must ascend. So a damaged file, in which a page is part of its own tree, can't cause an endless loop.
         """
         last = b""
-        for number, page in self._leaves(root, 0):
+        for number, page in self._leaves(root, 0, _all):
             for row in self._page_rows(number, page):
                 if row[0] <= last:
                     raise self._damaged(number, f"{row[0]!r} comes after {last!r}")
                 last = row[0]
                 yield row
 
-    def _leaves(self, number: int, depth: int, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
-        """Number and content of each leaf page of a tree."""
+    def _leaves(self, number: int, depth: int, choose: _Choose) -> Iterator[tuple[int, bytes]]:
+        """Number and content of a tree's leaf pages. `choose` picks from the pages below each branch."""
         size = self._page_size
         header = self.data[number * size : number * size + _PAGE.size]
         if len(header) < _PAGE.size or number * size >= self.size:
@@ -361,9 +386,9 @@ class BboltFile:
             return
         if len(page) < _PAGE.size + rows * _ROW_BYTES:
             raise self._damaged(number, "the page is too short for its rows")
-        branches = list(_BRANCH_ROW.iter_unpack(page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES]))
-        for _, _, below in branches[::-1] if reverse else branches:
-            yield from self._leaves(below, depth + 1, reverse)
+        branches = _BRANCH_ROW.iter_unpack(page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES])
+        for below in choose([branch[2] for branch in branches]):
+            yield from self._leaves(below, depth + 1, choose)
 
     def _page_rows(self, number: int, page: bytes) -> list[tuple[bytes, int, bytes]]:
         """Key, flags and value of each row in a leaf page."""

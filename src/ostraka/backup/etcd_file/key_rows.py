@@ -60,6 +60,18 @@ def census(file: BboltFile, advance: Callable[[int], None] = lambda rows: None) 
     return Census(changes, has_deletions or any(len(set(group)) < len(group) for group in hashes), largest)
 
 
+def replaced_share(file: BboltFile) -> float:
+    """An estimate of the share of rows that later rows replace. It reads only a sample. Raises Corruption."""
+    # Up to its revision, a compaction has left only the last change of each key.
+    compacted = int.from_bytes(dict(file.rows(b"meta")).get(b"finishedCompactRev", b"")[:8], "big")
+    rows = updates = 0
+    for pair in read_pairs(file, file.sample(b"key")):
+        rows += 1
+        if pair.version != 1 and pair.mod_revision > compacted:
+            updates += 1
+    return updates / max(rows, 1)
+
+
 def read_pairs(file: BboltFile, rows: Iterable[Row]) -> Iterator[KeyValue]:
     """The changes in these rows, without those that only raise the revision. Raises Corruption."""
     for name, value in rows:

@@ -34,7 +34,7 @@ def _host_of_the_groups() -> Host:
     clock, members = ManualClock(), Members((1,))
     parts = clock, ManualDisk(), MemoryStore(clock.call_soon), ManualNetwork()
     host = make_node(Identity(7, 1, 100), members, {1: "http://1"}, *parts).host
-    for group, machine in machines(KEYSPACE).items():
+    for group, machine in machines(KEYSPACE, page_memory=host.page_memory).items():
         host.open_group(group, RAFT, machine, members, Settings())
     host.start()
     return host

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from ostraka.database.ranges.page_cache import PageMemory
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId, Rng
 from ostraka.node.basics.backlog import Backlogs
@@ -75,6 +76,7 @@ class HostCore:
         self.store_free: Callable[[], int] = lambda: sys.maxsize  # The free bytes of the table's volume.
         self.disk_margin = 0  # A volume with fewer free bytes is nearly full.
         self.row_cache_scale = 1.0  # The factor for the cached rows of the default group and of the buckets.
+        self.page_memory: Final = PageMemory()  # For the cached lists of all groups.
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.
         self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.

@@ -8,6 +8,7 @@ from ostraka.database import commands as c
 from ostraka.database.deletions.view import without_hidden
 from ostraka.database.ranges import key_counts, pages
 from ostraka.database.ranges.listing import Counting, Listing
+from ostraka.database.ranges.page_cache import PageMemory
 from ostraka.database.ranges.queries import GetIndexes
 from tests.database.deletions.large_deletions import KEYS, filled, use_small_steps
 
@@ -20,7 +21,9 @@ def store(monkeypatch):
     monkeypatch.setattr(pages, "MIN_CACHED_KEYS", 2)
     monkeypatch.setattr(key_counts, "BLOCK_KEYS", 2)
     monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 1)
-    return filled()
+    store = filled()
+    store.page_memory = PageMemory()
+    return store
 
 
 def ask(store, query):
@@ -32,14 +35,15 @@ def listed(store, query, cache_bytes=1 << 20, max_rows=100, counting=Counting.FI
     newest = ask(store, c.ReadStatus()).revision
     listing, revision = Listing(query, newest, counting, packs=True), query.revision or newest
     table = without_hidden(store.table, ask(store, c.ListDeletions()), with_gaps=True)
+    store.page_memory.max_bytes = cache_bytes or store.page_memory.max_bytes
     while not listing.is_complete:
         indexes = ask(store, GetIndexes(listing.unread, revision, True)) if cache_bytes else None
         reader = pages.PageReader(table, newest, indexes, max_rows)
         if cache_bytes and not listing.unread.count_only:
-            listing.add(reader.read_cached(listing.unread, revision, cache_bytes))
+            listing.add(reader.read_cached(listing.unread, revision, store.page_memory))
         else:
             listing.add(reader.read(listing.unread, revision, False, listing.packs))
-        assert indexes is None or indexes.pages.size <= cache_bytes
+        assert indexes is None or store.page_memory.size <= cache_bytes
     list(listing.pack(b""))
     return listing.response
 

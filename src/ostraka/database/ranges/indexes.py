@@ -41,7 +41,7 @@ class RangeIndexes:
     def note_changes(self, changes: Sequence[Change]) -> None:
         """Report the changes of an entry."""
         for change in changes:
-            if self.pages.size:
+            if not self.pages.is_empty():
                 self.pages.note_changes(change.key, change.key)
             if change.old is None or change.new is None:
                 for counts in self._counts:

@@ -3,7 +3,7 @@
 A cached page has exactly the current keys between its bounds, and any change between them drops it. So it is valid from
 the revision at which it was read. Pages don't overlap, and a list may use any part of one.
 
-Evidence: tests/database/ranges/test_page_cache.py.
+Evidence: tests/database/ranges/test_page_cache.py, tests/sharding/test_cached_lists.py.
 """
 
 from __future__ import annotations
@@ -82,6 +82,9 @@ class _SortedPages:
         self._stops: Final[list[bytes]] = []
         self._pages: Final[list[CachedPage]] = []
 
+    def is_empty(self) -> bool:
+        return not self._pages
+
     def first_from(self, name: bytes) -> CachedPage | None:
         if not self._pages:
             return None
@@ -99,41 +102,59 @@ class _SortedPages:
         del self._pages[index]
 
 
+class PageMemory:
+    """The memory for the pages of all tables on a node. The pages of a table that is gone are evicted in their turn."""
+
+    def __init__(self, max_bytes: int = 0) -> None:
+        self.max_bytes = max_bytes  # 0: lists don't use the cache.
+        self.size = 0  # In bytes.
+        self._by_use: Final[OrderedDict[CachedPage, _SortedPages]] = OrderedDict()  # The least recently used is first.
+
+    def add(self, page: CachedPage, owner: _SortedPages) -> None:
+        """Count a new page, and evict pages down to the limit."""
+        self._by_use[page] = owner
+        self.size += page.size
+        while self.size > self.max_bytes:
+            self.drop(next(iter(self._by_use)))
+
+    def note_use(self, page: CachedPage) -> None:
+        self._by_use.move_to_end(page)
+
+    def drop(self, page: CachedPage) -> None:
+        self._by_use.pop(page).remove(page)
+        self.size -= page.size
+
+
 class PageCache:
     """The cached pages of one table."""
 
     def __init__(self) -> None:
-        self.size = 0  # In bytes.
         self._with_values: Final = _SortedPages()
         self._without_values: Final = _SortedPages()
-        self._by_use: Final[OrderedDict[CachedPage, None]] = OrderedDict()  # The least recently used is first.
+        self._memory: PageMemory | None = None  # None until a page is added.
+
+    def is_empty(self) -> bool:
+        return self._with_values.is_empty() and self._without_values.is_empty()
 
     def first_from(self, name: bytes, has_values: bool) -> CachedPage | None:
         """The page whose range has this current row, or else the next page."""
         return self._kind(has_values).first_from(name)
 
-    def add(self, page: CachedPage, max_bytes: int) -> None:
-        """Add a page that overlaps no other, and evict pages down to this total size."""
-        self._kind(page.has_values).add(page)
-        self._by_use[page] = None
-        self.size += page.size
-        while self.size > max_bytes:
-            self._drop(next(iter(self._by_use)))
-
-    def note_use(self, page: CachedPage) -> None:
-        self._by_use.move_to_end(page)
+    def add(self, page: CachedPage, memory: PageMemory) -> None:
+        """Add a page that overlaps no other. All pages of a table are in the same memory."""
+        self._memory = memory
+        kind = self._kind(page.has_values)
+        kind.add(page)
+        memory.add(page, kind)
 
     def note_changes(self, first: bytes, last: bytes) -> None:
         """Report that any keys from the first to the last one may have changed."""
+        if self._memory is None:
+            return
         name = layout.CURRENT + first
         for kind in (self._with_values, self._without_values):
             while (page := kind.first_from(name)) is not None and page.start <= layout.CURRENT + last:
-                self._drop(page)
-
-    def _drop(self, page: CachedPage) -> None:
-        self._kind(page.has_values).remove(page)
-        del self._by_use[page]
-        self.size -= page.size
+                self._memory.drop(page)
 
     def _kind(self, has_values: bool) -> _SortedPages:
         return self._with_values if has_values else self._without_values

@@ -34,7 +34,7 @@ from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.key_counts import is_counted
 from ostraka.database.ranges.order import ends_at_limit, has_surplus, sort
-from ostraka.database.ranges.page_cache import CachedPage
+from ostraka.database.ranges.page_cache import CachedPage, PageMemory
 from ostraka.database.stored_pairs import add_stored_key
 from ostraka.model.machine import TableView
 
@@ -63,6 +63,11 @@ def needs_indexes(query: Range, revision: int, newest: int) -> bool:
     return bool(query.range_end) and (query.count_only or revision < newest or asks_for_waiters(query))
 
 
+def is_cacheable(query: Range, packs: bool, memory: PageMemory) -> bool:
+    """True if the next page of a `Listing` may come from `PageReader.read_cached`."""
+    return packs and bool(query.range_end) and not query.count_only and memory.max_bytes > 0
+
+
 class PageReader:
     """Reads pages from the current state of a table."""
 
@@ -86,7 +91,7 @@ class PageReader:
         self._is_outdated = False  # True once a page may have differed from the current keys.
         self._last_name = b""  # The row at which the last scan has stopped early.
 
-    def read_cached(self, query: Range, revision: int, max_cached_bytes: int) -> Page:
+    def read_cached(self, query: Range, revision: int, memory: PageMemory) -> Page:
         """Like `read` for packed keys, but through the cache of pages. The page may have more than `max_rows`."""
         start, stop = current_row_bounds(query.key, query.range_end)
         if self._indexes is None or start >= stop:
@@ -96,7 +101,7 @@ class PageReader:
         if cached is not None and cached.start <= start:
             if revision < cached.since:
                 return self.read(query, revision, False, True)
-            cache.note_use(cached)
+            memory.note_use(cached)
             return _part_of(cached, start, stop, query.limit)
 
         # Read only up to the next cached page.
@@ -110,7 +115,7 @@ class PageReader:
             packed_end = self._last_name
         closes_gap = cached is not None and packed_end == cached.start
         if not self._is_outdated and (count >= MIN_CACHED_KEYS or closes_gap):
-            cache.add(CachedPage(start, packed_end, has_values, revision, page.packed, count), max_cached_bytes)
+            cache.add(CachedPage(start, packed_end, has_values, revision, page.packed, count), memory)
         return Page([], page.packed, page.count, end[1:] if end < stop else b"")
 
     def read(self, query: Range, revision: int, backwards: bool, packs: bool, item_depth: int = 0) -> Page:

@@ -37,6 +37,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.execution.declarations import Affects, affecting
 from ostraka.database.features import Feature
+from ostraka.database.ranges.page_cache import PageMemory
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, NodeId
@@ -260,7 +261,8 @@ class Keyspaces:
         host, placements, first = self._host, holdings.placements, self._group.query(ReadFirstRevision(keyspace.name))
         replication = placements.keyspaces.get(keyspace.number)
         groups = {}
-        for group, machine in machines(keyspace, first, replication.first_groups if replication else 0).items():
+        first_groups = replication.first_groups if replication else 0
+        for group, machine in machines(keyspace, first, first_groups, host.page_memory).items():
             if group in holdings.replicas and group not in host.groups and group not in self._removed.kept:
                 initial_members = Members(placements.groups[group].founders if replication else keyspace.voters)
                 settings, since = self._group_settings(group), holdings.replicas[group]
@@ -373,7 +375,7 @@ def _ignore(error: OstrakaError | None) -> None:
 
 
 def machines(
-    keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0
+    keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0, page_memory: PageMemory | None = None
 ) -> dict[GroupId, Callable[[Table], Machine]]:
     """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `KeyspaceSettings`."""
     # This includes retired groups.
@@ -388,6 +390,6 @@ def machines(
     factories: dict[GroupId, Callable[[Table], Machine]] = {}
     for group in keyspace.data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
-        shard = partial(Shard, group=group, ranges=held, compacted=max(first_revision, 0))
+        shard = partial(Shard, group=group, ranges=held, compacted=max(first_revision, 0), page_memory=page_memory)
         factories[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
     return factories

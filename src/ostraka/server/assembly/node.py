@@ -116,6 +116,7 @@ class ServerNode:
             on_failure=self._failed,
         )
         self.host.row_cache_scale = row_cache_scale(platform.memory)
+        self.host.page_memory.max_bytes = platform.page_cache_bytes
         self._closers: Final[list[Callable[[], None]]] = [self.host.stop]
         try:
             self._open_groups(birth)
@@ -181,7 +182,6 @@ class ServerNode:
             self.host,
             self.group,
             config,
-            page_cache_bytes=platform.page_cache_bytes,
             space=Space(self.host, self.group, self.keyspaces, self.buckets, platform.state_size, config.quota),
             keyspaces=self.keyspaces,
             buckets=self.buckets,

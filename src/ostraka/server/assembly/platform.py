@@ -55,7 +55,7 @@ class Platform:
         self.audit_file: AuditFile | None = None
         self.start_backup: StartBackup | None = None
         self.log_scale = 1.0  # The factor for the size of the log on a small volume.
-        self.page_cache_bytes = 0  # See `Member`.
+        self.page_cache_bytes = 0  # See `PageMemory`.
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no scheduled backups.
         self.backup_pruner: BackupPruner | None = None  # None: no scheduled backups in a directory.

@@ -87,7 +87,6 @@ class Member:
         group: Group,
         config: ServerConfig,
         *,
-        page_cache_bytes: int,
         space: Space,
         keyspaces: Keyspaces,
         buckets: Buckets,
@@ -111,7 +110,6 @@ class Member:
         self.max_learners = config.max_learners
         self.checks_additions = config.strict_reconfig_check  # A member is added only while enough are connected.
         self.bars_removed: Final = config.bars_removed
-        self.page_cache_bytes = page_cache_bytes  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
         self.space: Final = space
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member

@@ -29,7 +29,8 @@ from ostraka.database.commands import (
 from ostraka.database.commits import SHORT_RANGE_ROWS
 from ostraka.database.digest import TrackedTable
 from ostraka.database.ranges.indexes import RangeIndexes
-from ostraka.database.ranges.pages import PageReader, needs_indexes
+from ostraka.database.ranges.page_cache import PageMemory
+from ostraka.database.ranges.pages import PageReader, is_cacheable, needs_indexes
 from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Change, Table, TableView
 from ostraka.model.requests import Entry
@@ -153,9 +154,15 @@ class Shard(GroupMachine):
     """The state machine of a data group."""
 
     def __init__(
-        self, table: Table, group: GroupId, ranges: Sequence[tuple[KeyRange, int]], compacted: Timestamp = 0
+        self,
+        table: Table,
+        group: GroupId,
+        ranges: Sequence[tuple[KeyRange, int]],
+        compacted: Timestamp = 0,
+        page_memory: PageMemory | None = None,
     ) -> None:
         """Load the state from this table. `ranges` with their epochs, `compacted`: those of an empty table."""
+        self._page_memory: Final = page_memory or PageMemory()
         self._first_compacted: Final = compacted
         self.group: Final = group
         self._first_ranges: Final = ranges
@@ -318,7 +325,8 @@ class Shard(GroupMachine):
             return refused
         if timestamp < self._state.compacted:
             return error_messages.COMPACTED
-        if needs_indexes(query, timestamp, self._newest):
+        is_cached = not request.backwards and is_cacheable(query, request.packs, self._page_memory)
+        if is_cached or needs_indexes(query, timestamp, self._newest):
             self._indexes = self._indexes or RangeIndexes(self._newest)
             self._indexes.note_compaction(self._state.compacted)
         most = request.max_rows if 0 < request.max_rows < MAX_ROWS_TO_READ else MAX_ROWS_TO_READ
@@ -327,7 +335,10 @@ class Shard(GroupMachine):
         shown: set[TxnId] = set()
         if request.outcomes:
             reader = self._with_intents(reader, request, keys, shown)
-        page = reader.read(query, timestamp, request.backwards, request.packs, request.item_depth)
+        if is_cached:  # The cache has only versions. The locks below are looked up for each read.
+            page = reader.read_cached(query, timestamp, self._page_memory)
+        else:
+            page = reader.read(query, timestamp, request.backwards, request.packs, request.item_depth)
         if page.bound:
             keys = KeyRange(page.bound, keys.end) if request.backwards else KeyRange(keys.start, page.bound)
         holders = tuple(sorted(self._locks.writers(keys) - shown))

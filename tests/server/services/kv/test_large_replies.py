@@ -116,7 +116,7 @@ def filled_cluster(kind, pairs):
             cluster.run(1, cluster.at(1).coordinator.execute(txn))
     cluster.wait(2)
     for node in cluster.nodes.values():
-        node.member.page_cache_bytes = 0  # The cache would keep the parts, within its own limit.
+        node.host.page_memory.max_bytes = 0  # The cache would keep the parts, within its own limit.
     return cluster, (cluster.machines[2 if kind == REMOTE else 1].address, 2379 if kind == DEFAULT else KEYSPACE_PORT)
 
 

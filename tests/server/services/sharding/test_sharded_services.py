@@ -9,6 +9,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import VERSION_11
+from ostraka.database.ranges.pages import MIN_CACHED_KEYS
 from ostraka.errors import TimedOut
 from ostraka.model.ids import SECOND
 from ostraka.sharding import leases
@@ -103,6 +104,17 @@ def test_waiters_and_observers_end_with_their_permission(world, users):
     wait(world)
     assert waiter.outcome.message == observer.outcome.message == DENIED[1]
     assert ask(world, RANGE, root, key=b"n", range_end=b"o").count == 1
+
+
+def test_a_cached_list_needs_the_permission_each_time(world, users):
+    root, ann = users
+    grant_orders(world, b"k", b"p", root)
+    world.member.host.page_memory.max_bytes = 1 << 20
+    for number in range(MIN_CACHED_KEYS):
+        ask(world, PUT, root, key=b"k%d" % number)
+    assert len(ask(world, RANGE, ann, key=b"k", range_end=b"p").kvs) == MIN_CACHED_KEYS
+    ask(world, REVOKE, root, role="ab", key=b"k", range_end=b"p")
+    assert world.member.host.page_memory.size and ask(world, RANGE, ann, key=b"k", range_end=b"p") == DENIED
 
 
 def test_waiters_get_the_lock_in_order_and_all_streams_end_with_their_keyspace(world):

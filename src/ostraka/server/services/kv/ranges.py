@@ -36,7 +36,7 @@ from ostraka.database.mvcc import (
     revision_error,
 )
 from ostraka.database.ranges.listing import Counting, Listing
-from ostraka.database.ranges.pages import Page, PageReader
+from ostraka.database.ranges.pages import Page, PageReader, is_cacheable
 from ostraka.database.ranges.queries import GetIndexes
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
@@ -327,13 +327,13 @@ class _RangeRead:
         query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
         if refused := revision_error(revision, status.revision, status.compact_revision):
             raise CallRefused(refused)
-        cache_bytes = 0 if self._is_stream else self._member.page_cache_bytes  # A stream's parts are smaller.
-        is_cached = cache_bytes > 0 and listing.packs and bool(query.range_end) and not query.count_only
+        memory = self._member.host.page_memory
+        is_cached = not self._is_stream and is_cacheable(query, listing.packs, memory)  # A stream's parts are smaller.
         indexes = None if pinned else self._member.group.query(GetIndexes(query, revision, is_cached))
         table = pinned or self._visible(self._member.group.table)
         reader = PageReader(table, status.revision, indexes, rows, self._more_rows)
         if is_cached:
-            page = reader.read_cached(query, revision, cache_bytes)
+            page = reader.read_cached(query, revision, memory)
         else:
             page = reader.read(query, revision, listing.backwards, listing.packs, listing.item_depth)
         if indexes is None or not query.count_only:

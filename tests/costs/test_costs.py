@@ -3,6 +3,7 @@
 A simulated member counts rows and bytes, not time. tests/node/remote/test_range_costs.py has the bytes between nodes.
 """
 
+import asyncio
 from collections import Counter
 
 import pytest
@@ -11,6 +12,7 @@ from ostraka import recipes
 from ostraka.client import AsyncClient, unique
 from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
+from ostraka.recipes import saga_worker
 from ostraka.simulation.cluster.client_process import Connection
 from ostraka.storage.table.table import Table
 from tests.simulation.programs.transaction_programs import User
@@ -129,3 +131,41 @@ def test_a_step_of_a_saga_is_one_request():
     simulate(program())
     assert requests[11] - requests[2] == 9
     assert requests[1] == requests[2], "the first run also registers a session"
+
+
+@pytest.mark.parametrize("timeout", [600, 86_400, None], ids=["in the worker's memory", "beyond it", "no timeout"])
+def test_waiting_runs_cause_no_request_and_a_signal_wakes_one_at_once(timeout, monkeypatch):
+    monkeypatch.setattr(saga_worker, "MAX_PAUSE", 2.0)
+    saga, shipped = recipes.Saga("order", ttl=1), []
+
+    @saga.step
+    async def pay(step):
+        step.wait_after("payment", timeout=timeout)
+
+    @saga.step
+    async def ship(step):
+        shipped.append(step.data)
+
+    async def idle_requests():
+        await asyncio.sleep(3)  # The runs reach their waits, and the leases of their locks end.
+        requests.clear()
+        await asyncio.sleep(saga_worker.MAX_PAUSE + 1)
+        return requests.copy()
+
+    async def program():
+        async with AsyncClient("n1:2379") as client, AsyncClient("n1:2379") as sender:
+            client._calls.on_attempt = lambda node, path, *_: requests.update([path]) or (lambda outcome: None)
+            worker = asyncio.create_task(saga.work(client))
+            without_runs = await idle_requests()
+            for number in range(10):
+                await saga.start(sender, str(number), number)
+            assert await idle_requests() == without_runs
+            assert [run.waits_for for run in await saga.runs(sender)] == 10 * ["payment"]
+
+            await saga.signal(sender, "7", "payment")
+            await asyncio.sleep(0.1)
+            assert shipped == [7] and requests != without_runs
+            worker.cancel()
+
+    requests = Counter()
+    simulate(program())

@@ -8,16 +8,18 @@ from datetime import UTC, datetime
 from typing import Literal
 from uuid import UUID, uuid4
 
-from fastapi import FastAPI, Request
+from fastapi import FastAPI, HTTPException, Request, Response
 from fastapi.responses import JSONResponse
 from pydantic import AwareDatetime, NonNegativeInt, PositiveInt
 
 from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction, at_least, before
-from ostraka.errors import AlreadyExists, OstrakaError, Undone
+from ostraka.errors import AlreadyExists, KeyNotFound, OstrakaError, Refused, Undone
 from ostraka.recipes import AsyncElection, AsyncItem, AsyncQueue, Impossible, Saga, Step
 
 TTL = 3  # Seconds after the death of a replica until the others continue its work.
-CARD_LIMIT = 10_000  # Cents. The bank declines larger payments.
+CARD_LIMIT = 10_000  # Cents. For a larger payment, the bank asks its customer, and answers later.
+PAYMENT_TIMEOUT = 3600  # Seconds until an order is cancelled without the bank's answer.
+REPLY_TIMEOUT = 5  # Seconds for which a request waits for the end of its order.
 PAGE_SIZE = 20
 
 State = Literal["reserved", "paid", "cancelled"]
@@ -59,6 +61,12 @@ class Payment:
 
 
 @dataclass
+class BankAnswer:
+    order: UUID
+    approved: bool
+
+
+@dataclass
 class Mail:
     id: UUID
     order: UUID
@@ -96,10 +104,11 @@ async def cancel(step: Step[Purchase], t: AsyncTransaction) -> None:
 
 @checkout.step
 async def charge(step: Step[Purchase]) -> None:
-    if step.results["reserve"] > CARD_LIMIT:
-        raise Impossible("the card was declined")
     with suppress(AlreadyExists):  # As a real bank does, execute each request id once.
         await payments.insert(Payment(step.id, step.data.id, step.results["reserve"]))
+    if step.results["reserve"] <= CARD_LIMIT:  # The simulated bank calls the webhook at once, even before the wait.
+        await webhook(BankAnswer(step.data.id, approved=True))
+    step.wait_after("approval", timeout=PAYMENT_TIMEOUT)
 
 
 @charge.undo
@@ -109,6 +118,8 @@ async def refund(step: Step[Purchase]) -> None:
 
 @checkout.step
 async def confirm(step: Step[Purchase], t: AsyncTransaction) -> None:
+    if not step.events["approval"]:
+        raise Impossible("the card was declined")
     await orders.within(t).update(step.data.id, state="paid")
     await mails.put(str(step.data.id), transaction=t)
 
@@ -157,9 +168,25 @@ async def add_product(product: Product) -> None:
 
 
 @app.post("/orders")
-async def buy(purchase: Purchase) -> Order | None:
-    await checkout.run(client, str(purchase.id), purchase)
+async def buy(purchase: Purchase, response: Response) -> Order | None:
+    try:
+        await asyncio.wait_for(checkout.run(client, str(purchase.id), purchase), REPLY_TIMEOUT)
+    except TimeoutError:  # The workers continue the run, if it has begun.
+        response.status_code = 202 if await checkout.status(client, str(purchase.id)) else 503
     return await orders.get(purchase.id)
+
+
+@app.post("/webhook")
+async def webhook(answer: BankAnswer) -> None:
+    """The bank repeats its answer after the status 503. After 404 or 409, it takes that answer back."""
+    try:
+        await checkout.signal(client, str(answer.order), "approval", answer.approved)
+    except KeyNotFound as error:
+        raise HTTPException(404, str(error)) from None
+    except Refused as error:
+        if type(error) is not Refused:  # Such as PermissionDenied, which says nothing about the order.
+            raise
+        raise HTTPException(409, str(error)) from None  # The order has another answer.
 
 
 @app.get("/orders")

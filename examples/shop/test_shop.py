@@ -14,13 +14,14 @@ from uuid import UUID, uuid4
 import pytest
 
 from ostraka.recipes import Queue
-from shop.app import PAGE_SIZE, Mail, Order, Payment, Product, Purchase, checkout
+from shop.app import CARD_LIMIT, PAGE_SIZE, Mail, Order, Payment, Product, Purchase, checkout
 from shop.replica import FIRST_VERSION, Replica
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ostraka_environment")]  # Replicas get their own address.
 
 
 STOCK = {"tea": 100_000, "cups": 10}
+CENTS = 3000
 CUSTOMERS = 4
 INVOICE = """
 @checkout.step
@@ -77,25 +78,46 @@ def until(condition):
 def customers_order(replicas):
     """Gives the last status of each order, by its id."""
     for name, stock in STOCK.items():
-        while replicas[0].post("/products", name=name, cents=3000, stock=stock) not in (200, 409):
+        while replicas[0].post("/products", name=name, cents=CENTS, stock=stock) not in (200, 409):
             assert replicas[0].process.poll() is None
     statuses, is_over = {}, threading.Event()
+    large_orders, answered = set(), set()
 
     def order(customer):
         rng = Random(customer)
         while not is_over.is_set():
             key = UUID(int=rng.getrandbits(128))
             body = {"customer": str(customer), "product": rng.choice(["tea", *STOCK]), "quantity": rng.randint(1, 4)}
+            if body["quantity"] * CENTS > CARD_LIMIT:
+                large_orders.add(key)
             for _ in range(rng.randint(1, 2)):  # Some requests are repeated. Workers must finish the others.
                 statuses[key] = rng.choice(replicas).post("/orders", id=str(key), note=key.hex, **body)
 
-    with ThreadPoolExecutor(CUSTOMERS) as threads:
+    def answer_as_bank():
+        rng = Random(0)
+        while not is_over.wait(0.1):
+            for key in large_orders - answered:
+                if rng.choice(replicas).post("/webhook", order=str(key), approved=is_approved(key)) in (200, 409):
+                    answered.add(key)
+
+    with ThreadPoolExecutor(CUSTOMERS + 1) as threads:
+        bank = threads.submit(answer_as_bank)
         customers = threads.map(order, range(CUSTOMERS))
         try:
             yield statuses
         finally:
             is_over.set()
         list(customers)  # Raises their errors.
+        bank.result()
+    for key in large_orders - answered:
+        until(
+            lambda key=key: replicas[0].post("/webhook", order=str(key), approved=is_approved(key)) in (200, 404, 409)
+        )
+
+
+def is_approved(key):
+    """The bank's answer about a large payment."""
+    return key.int % 2 == 0
 
 
 def await_orders(replica):
@@ -113,6 +135,36 @@ def test_stock_orders_payments_and_mails_agree(ostraka_cluster, replicas):
             await_orders(replica)
             ostraka_cluster.restart()
     require_agreement(ostraka_cluster.client(timeout=30), statuses)  # The last member is still starting.
+
+
+@pytest.mark.parametrize("replicas", [1], indirect=True)
+def test_large_payments_wait_for_the_webhook_through_a_restart(ostraka_cluster, replicas):
+    [shop], client = replicas, ostraka_cluster.client(timeout=30)
+    products = client.collection("products", Product, key="name")
+    products.put(Product("pot", CARD_LIMIT + 1, 3))
+    approved, declined, cancelled = keys = [str(uuid4()) for _ in range(3)]
+
+    def order(key):
+        while (status := shop.post("/orders", id=key, customer="ann", product="pot", quantity=1)) == 503:
+            continue
+        return status
+
+    with ThreadPoolExecutor() as threads:
+        assert list(threads.map(order, keys)) == [202, 202, 202]
+    until(lambda: [run.waits_for for run in checkout.runs(client)] == 3 * ["approval"])
+    shop.kill()
+    checkout.cancel(client, cancelled)
+    shop.start()
+
+    assert shop.post("/webhook", order=approved, approved=True) == 200
+    assert shop.post("/webhook", order=approved, approved=True) == 200
+    assert shop.post("/webhook", order=approved, approved=False) == 409
+    assert shop.post("/webhook", order=declined, approved=False) == 200
+    assert shop.post("/webhook", order=cancelled, approved=True) == 409
+    assert shop.post("/webhook", order=str(uuid4()), approved=True) == 404
+    until(lambda: {run.state for run in checkout.runs(client)} <= {"done", "undone"})
+    assert [order(key) for key in keys] == [200, 409, 409]
+    assert products.get("pot").stock == 2
 
 
 @pytest.mark.parametrize("replicas", [1], indirect=True)
@@ -222,7 +274,9 @@ def require_agreement(client, statuses):
     orders = list(client.collection("orders", Order, key="id", indexes=["customer"]).scan())
     paid = {order.id: order for order in orders if order.state == "paid"}
     assert {order.state for order in orders} == {"paid", "cancelled"}
-    assert all(status in (200 if key in paid else 409, 503, None) for key, status in statuses.items())
+    for key, status in statuses.items():
+        assert status in (200 if key in paid else 409, 202, 503, None)
+    assert all(is_approved(order.id) for order in paid.values() if order.cents > CARD_LIMIT)
     for name, stock in STOCK.items():
         sold = sum(order.quantity for order in paid.values() if order.product == name)
         assert client.collection("products", Product, key="name").get(name).stock == stock - sold >= 0

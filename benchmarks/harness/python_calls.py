@@ -11,6 +11,7 @@ import importlib
 import itertools
 import math
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,12 +21,15 @@ from functools import partial
 from typing import Any, Final
 
 from ostraka.client import AsyncClient, Client, Transaction
-from ostraka.recipes import Saga
+from ostraka.recipes import Saga, Step
 
 ROWS: Final = 1000
 PAGE: Final = 100
 STEPS: Final = 20
 THREADS: Final = 32
+WAITING_RUNS: Final = 20
+WAIT_TIMEOUT: Final = 3600  # Seconds. No run waits that long.
+SAVE_PAUSE: Final = 0.1  # Seconds in which a system saves the end of a step.
 VALUE: Final = bytes(256)
 UPSERT_PAIR: Final = "insert into pairs values (%s, %s) on conflict (key) do update set value = excluded.value"
 
@@ -38,11 +42,13 @@ REPETITIONS: Final = {
     "a scan of 1,000 rows": 3,
     "a saga with one step": 10,
     "a saga with 21 steps": 5,
+    "20 sagas with one wait each": 1,
     "1,000 gets by 32 threads": 1,
     "1,000 gets in turn, with asyncio": 1,
 }
 Operations = dict[str, Callable[[], object]]
 numbers: Final = itertools.count()
+steps_called: Final = threading.Semaphore(0)  # The steps before and after a wait release it.
 
 
 @dataclass
@@ -71,6 +77,41 @@ def new_saga(steps: int) -> Saga:
     for number in range(steps):
         saga.step(new_step(number))
     return saga
+
+
+def start_and_signal(start: Callable[[str], object], signal: Callable[[str], object]) -> None:
+    """Start runs in turn, and then send each its event. The pauses make sure that all runs wait, and that all end."""
+    run_ids = [str(next(numbers)) for _ in range(WAITING_RUNS)]
+    for call in (start, signal):
+        for run_id in run_ids:
+            call(run_id)
+            if not steps_called.acquire(timeout=60):  # A failed run must not hang the benchmark.
+                raise TimeoutError(f"the run {run_id} has not reached its next step")
+        time.sleep(SAVE_PAUSE)
+
+
+@contextmanager
+def with_waiting_saga(endpoint: str) -> Iterator[Operations]:
+    """The worker has a client of its own, so that its watch does not affect the other operations."""
+    if not hasattr(Saga, "signal"):  # An old release.
+        yield {}
+        return
+    saga = Saga("waiting")
+
+    @saga.step
+    def before(step: Step) -> None:
+        step.wait_after("answer", timeout=WAIT_TIMEOUT)
+        steps_called.release()
+
+    @saga.step
+    def after(step: Step) -> None:
+        assert step.events["answer"] == 1
+        steps_called.release()
+
+    with ThreadPoolExecutor(1) as pool, Client(endpoint) as client:
+        pool.submit(saga.work, client)
+        start, signal = partial(saga.start, client), lambda run_id: saga.signal(client, run_id, "answer", 1)
+        yield {"20 sagas with one wait each": partial(start_and_signal, start, signal)}
 
 
 @contextmanager
@@ -104,8 +145,8 @@ def with_ostraka(endpoint: str) -> Iterator[Operations]:
             for _ in range(ROWS):
                 await other.get(next_key())
 
-    with client, ThreadPoolExecutor(THREADS) as pool:
-        yield {
+    with client, ThreadPoolExecutor(THREADS) as pool, with_waiting_saga(endpoint) as waiting:
+        yield waiting | {
             "a put": lambda: client.put(next_key(), VALUE),
             "a get": lambda: client.get(next_key()),
             "a transaction that reads and writes two keys": swap,
@@ -120,9 +161,9 @@ def with_ostraka(endpoint: str) -> Iterator[Operations]:
 
 
 @contextmanager
-def with_dbos(url: str) -> Iterator[Callable[[int], None]]:
-    """A workflow that takes the number of its steps."""
-    dbos = importlib.import_module("dbos").DBOS
+def with_dbos(url: str) -> Iterator[Operations]:
+    module = importlib.import_module("dbos")
+    dbos = module.DBOS
     dbos(config={"name": "bench", "system_database_url": url, "log_level": "ERROR", "run_admin_server": False})
 
     def step(number: int) -> int:
@@ -132,11 +173,29 @@ def with_dbos(url: str) -> Iterator[Callable[[int], None]]:
         for number in range(count):
             durable_step(number)
 
-    durable_step = dbos.step()(step)
-    workflow = dbos.workflow()(run)
+    def announce() -> None:
+        steps_called.release()
+
+    def run_with_wait() -> None:
+        durable_announce()
+        assert dbos.recv("answer", WAIT_TIMEOUT) == 1
+        durable_announce()
+
+    def start(run_id: str) -> None:
+        with module.SetWorkflowID(run_id):
+            dbos.start_workflow(waiting_workflow)
+
+    durable_step, durable_announce = map(dbos.step(), (step, announce))
+    workflow, waiting_workflow = map(dbos.workflow(), (run, run_with_wait))
     dbos.launch()
     try:
-        yield workflow
+        yield {
+            "a saga with one step": partial(workflow, 1),
+            "a saga with 21 steps": partial(workflow, STEPS + 1),
+            "20 sagas with one wait each": partial(
+                start_and_signal, start, partial(dbos.send, message=1, topic="answer")
+            ),
+        }
     finally:
         dbos.destroy()
 
@@ -162,8 +221,8 @@ def with_postgresql(url: str) -> Iterator[Operations]:
         with connection.transaction():
             connection.cursor().executemany(UPSERT_PAIR, [(next_key(), VALUE) for _ in range(PAGE)])
 
-    with closing(connection), with_dbos(url) as workflow:
-        yield {
+    with closing(connection), with_dbos(url) as workflows:
+        yield workflows | {
             "a put": lambda: connection.execute(UPSERT_PAIR, (next_key(), VALUE)),
             "a get": get,
             "a transaction that reads and writes two keys": swap,
@@ -172,8 +231,6 @@ def with_postgresql(url: str) -> Iterator[Operations]:
             "a scan of 1,000 rows": lambda: [
                 User(*row) for row in connection.execute("select * from users order by id")
             ],
-            "a saga with one step": partial(workflow, 1),
-            "a saga with 21 steps": partial(workflow, STEPS + 1),
         }
 
 

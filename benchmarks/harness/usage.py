@@ -43,7 +43,12 @@ def usage_of(nodes: Sequence[MemberProcess]) -> list[Usage]:
 
 def node_cpu_us(node: MemberProcess) -> int:
     """The CPU time of the node's processes in microseconds, with those that have ended."""
-    return sum(map(cpu_us, family(node.process.pid))) + _stat_us(Path(f"/proc/{node.process.pid}/stat"), 16)
+    return family_cpu_us(node.process.pid)
+
+
+def family_cpu_us(pid: int) -> int:
+    """The CPU time of a process and its descendants in microseconds, with those that have ended."""
+    return sum(map(cpu_us, family(pid))) + _stat_us(Path(f"/proc/{pid}/stat"), 16)
 
 
 def counts_of(node: MemberProcess) -> tuple[int | None, int | None]:

@@ -3,10 +3,14 @@
 Each client is a process with its own server on loopback, without TLS. There are 1,000 keys with values of 256 bytes.
 The table has 1,000 rows. Rows of both systems become dataclasses. A step only returns a number. The clients take turns,
 and the medians count. Without PostgreSQL, psycopg or DBOS, the benchmark says how to install them.
+
+A saga with a wait has one step before it and one after it. It is started for the background, and gets its event when it
+already waits: by `signal`, or by DBOS's `send` and `recv`. The same process starts, executes and signals all runs.
 """
 
 from __future__ import annotations
 
+import importlib
 import math
 import os
 import shutil
@@ -24,6 +28,7 @@ from benchmarks.harness import python_calls
 from benchmarks.harness.cluster import Cluster
 from benchmarks.harness.options import new_parser, positive_int
 from benchmarks.harness.systems import find_ostraka
+from benchmarks.harness.usage import family_cpu_us
 from benchmarks.ordinary.builds import find_build
 from ostraka.harness.cluster import free_ports
 
@@ -66,8 +71,25 @@ def client_process(python: str | Path, system: str, address: str) -> Iterator[Me
         yield measure
 
 
-def compare(clients: dict[str, Measure], rounds: int, only: list[str]) -> None:
-    print(f"| CPU time of the client, µs | {' | '.join(clients)} |\n|---|{'---:|' * len(clients)}")
+def postgresql_pid(url: str) -> int:
+    """The main process of the server."""
+    with importlib.import_module("psycopg").connect(url) as connection:
+        return int(connection.execute("select pg_read_file('postmaster.pid')").fetchone()[0].split()[0])
+
+
+def with_server(measure: Measure, server_pid: int) -> Measure:
+    """Add the CPU time of the server's processes to that of the client."""
+
+    def measure_both(operation: str) -> float:
+        before = family_cpu_us(server_pid)
+        client_us = measure(operation)
+        return client_us + (family_cpu_us(server_pid) - before) / python_calls.REPETITIONS[operation]
+
+    return measure_both
+
+
+def compare(clients: dict[str, Measure], measured: str, rounds: int, only: list[str]) -> None:
+    print(f"| CPU time of {measured}, µs | {' | '.join(clients)} |\n|---|{'---:|' * len(clients)}")
     for operation in python_calls.REPETITIONS:
         if not any(word in operation for word in only):
             continue
@@ -83,6 +105,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=positive_int, default=5, help="how often each is measured (5)")
     parser.add_argument("--old", metavar="BUILD", help="also the client of this build, as in the row regressions")
     parser.add_argument("--only", nargs="+", default=[""], metavar="WORD", help="only operations with one of these")
+    parser.add_argument("--with-server", action="store_true", help="add the CPU time of the server's processes")
     options = parser.parse_args()
     program, has_libraries = find_pg_ctl(), all(map(find_spec, ("dbos", "psycopg")))
     if program is None:
@@ -96,10 +119,14 @@ def main() -> None:
         old = find_build(options.old)
         pythons[f"client of {old.version}"] = old.python
     with ExitStack() as stack:
-        clients = {}
+        clients, server_pids = {}, {}
         for name, python in pythons.items():
             cluster = stack.enter_context(Cluster(find_ostraka(), 1))
             clients[name] = stack.enter_context(client_process(python, "ostraka", cluster.nodes[0].endpoint))
+            server_pids[name] = cluster.nodes[0].process.pid
         url = stack.enter_context(postgresql(program))
         clients["psycopg, DBOS"] = stack.enter_context(client_process(sys.executable, "postgresql", url))
-        compare(clients, options.rounds, options.only)
+        server_pids["psycopg, DBOS"] = postgresql_pid(url)
+        if options.with_server:
+            clients = {name: with_server(measure, server_pids[name]) for name, measure in clients.items()}
+        compare(clients, "client and server" if options.with_server else "the client", options.rounds, options.only)

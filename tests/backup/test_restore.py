@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from ostraka.backup.etcd_file import contents
 from ostraka.backup.etcd_file.bbolt import with_digest
 from ostraka.backup.etcd_file.contents import newest_pairs, open_backup, summary
 from ostraka.backup.etcd_file.history import change_row
@@ -56,6 +57,19 @@ def test_a_restored_database_gives_the_same_answers(seed, tmp_path):
     if not was_compacting:  # The restore completes a compaction.
         again = saved(copy, tmp_path / "again")
         assert [[*rows] for _, rows in again.buckets()] == [[*rows] for _, rows in file.buckets()]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_keys_are_sorted_on_disk_only_if_they_do_not_fit_into_memory(seed, tmp_path, monkeypatch):
+    database = random_database(Random(seed))
+    database.do(Put(b"last", b""))
+    file, count = saved(database, tmp_path / "file"), database.read(**EVERYTHING).count
+    with monkeypatch.context() as patch:
+        patch.setattr(contents, "_query", lambda *_: pytest.fail("the keys were sorted"))
+        assert summary(file).total_key == count
+    for max_bytes in (0, 300, 1_000, 3_000):
+        monkeypatch.setattr(contents, "MAX_COUNTED_BYTES", max_bytes)
+        assert summary(file).total_key == count
 
 
 def test_users_and_roles_are_restored(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from itertools import takewhile
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +23,11 @@ from ostraka.database.commands import KeyValue
 from ostraka.errors import Corruption, StorageError
 
 DIGEST_BYTES: Final = 32
+
+MAX_COUNTED_BYTES = 128 << 20
+"""Maximum memory for counting a backup's keys: about a million short ones. More are sorted in temporary files."""
+
+_COUNTED_KEY_BYTES: Final = 100  # The memory of such a key, besides its name.
 
 
 class Summary(msgspec.Struct, frozen=True, rename="camel"):
@@ -154,10 +159,28 @@ def by_creation(pairs: Iterator[Any]) -> Iterator[Any]:
         yield etcd.KeyValue.FromString(pair)
 
 
-def _newest_positions(history: Iterator[KeyChange]) -> Iterator[int]:
-    """The position of each existing key's last change, in order."""
-    rows = (
-        (change.pair.key, position, change.is_deletion) for position, change in enumerate(history) if change.pair.key
+def _count_keys(file: BboltFile, rows: Iterator[Row]) -> int:
+    """The number of keys that exist after these rows. Raises Corruption, StorageError."""
+    existing: set[bytes] = set()
+    size = 0
+    for name, value in rows:
+        _, _, is_deletion, pair = parse_change(file, name, value)
+        key = pair.key
+        if is_deletion:
+            existing.discard(key)
+        elif key and key not in existing:
+            existing.add(key)
+            size += len(key) + _COUNTED_KEY_BYTES
+            if size > MAX_COUNTED_BYTES:
+                return sum(1 for _ in _newest_positions(changes(file, rows), existing))
+    return len(existing)
+
+
+def _newest_positions(history: Iterator[KeyChange], existing: Iterable[bytes] = ()) -> Iterator[int]:
+    """The position of each existing key's last change, in order. `existing`: the keys before the history, at -1."""
+    rows = chain(
+        ((key, -1, False) for key in existing),
+        ((change.pair.key, position, change.is_deletion) for position, change in enumerate(history) if change.pair.key),
     )
     # In SQLite, `deletes` is that of the row with the maximum.
     query = "SELECT max(position), deletes FROM given GROUP BY key ORDER BY 1"
@@ -193,7 +216,7 @@ def summary(file: BboltFile) -> Summary:
         checksum = google_crc32c.extend(checksum, name)
         if name == b"key":
             last = b""
-            keys = sum(1 for _ in _newest_positions(changes(file, read(rows))))
+            keys = _count_keys(file, read(rows))
             revision = int.from_bytes(last[:8], "big")
         elif name == b"meta":
             compacted = dict(read(rows)).get(b"scheduledCompactRev", b"")

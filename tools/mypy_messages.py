@@ -68,7 +68,7 @@ def stub() -> str:
     """The source of a module with a class for each message."""
     schema = run_path(str(API / "schema.py"))  # An import could find another installation than this checkout.
     lines = [HEADER]
-    for file in map(schema["pool"].FindFileByName, schema["FILES"]):
+    for file in map(schema["complete_pool"]().FindFileByName, schema["FILES"]):
         if file.package in schema["PACKAGES"]:
             for message in file.message_types_by_name.values():
                 lines.append(f"class {message.name}(_Message):")

@@ -16,6 +16,10 @@ from ostraka.api import etcd, schema
 from ostraka.api.services import METHODS
 
 
+def all_files() -> list[FileDescriptorProto]:
+    return [schema.load(name).file for name in schema.FILES]
+
+
 def test_protoc_creates_the_same_descriptors(tmp_path: Path) -> None:
     """grpcio-tools' protoc creates the same descriptors, except for the JSON names, which it leaves out here."""
     folder = str(resources.files("ostraka.api") / "protocols")
@@ -23,7 +27,7 @@ def test_protoc_creates_the_same_descriptors(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{folder}", f"--descriptor_set_out={made}", *schema.FILES]
     subprocess.run(command, check=True, timeout=60)
     theirs = {file.name: file for file in FileDescriptorSet.FromString(made.read_bytes()).file}
-    for ours in schema.parse():
+    for ours in all_files():
         assert ours == without_json_names(theirs[ours.name], ours), f"protoc reads {ours.name} otherwise"
 
 
@@ -52,7 +56,7 @@ def test_numbers_and_types_agree_with_an_existing_client(generated: str) -> None
         if message.name.startswith("LeaseCheckpoint"):  # Only etcd's members send these, to each other.
             continue
         ours = DescriptorProto()
-        schema.pool.FindMessageTypeByName(f"{theirs.package}.{message.name}").CopyToProto(ours)
+        schema.complete_pool().FindMessageTypeByName(f"{theirs.package}.{message.name}").CopyToProto(ours)
         fields = {field.name: field for field in ours.field}
         for field in message.field:
             ours_as_text, theirs_as_text = describe(fields[field.name]), describe(field)
@@ -89,9 +93,20 @@ def test_every_method_has_its_path_classes_and_streams() -> None:
     assert len(METHODS) == sum(each.read_text().count("  rpc ") for each in protocols)
 
 
+@pytest.mark.parametrize("path", ["", "/", "/etcdserverpb.KV", "/etcdserverpb.KV/No", "xetcdserverpb.KV/Put"])
+def test_a_wrong_path_names_no_method(path: str) -> None:
+    assert path not in METHODS and "/etcdserverpb.PutRequest/key" not in METHODS
+
+
+def test_each_message_is_found_by_its_name() -> None:
+    for file in all_files():
+        for message in file.message_type:
+            assert schema.message(f"{file.package}.{message.name}").DESCRIPTOR.file.name == file.name
+
+
 def test_no_name_is_in_two_packages() -> None:
     """So `etcd.<name>` is unambiguous."""
-    names = [each.name for file in schema.parse() if file.package in schema.PACKAGES for each in file.message_type]
+    names = [each.name for file in all_files() if file.package in schema.PACKAGES for each in file.message_type]
     assert len(names) == len(set(names))
     assert etcd.LockRequest.DESCRIPTOR.full_name == "v3lockpb.LockRequest"
     with pytest.raises(AttributeError, match="PutRequset"):

@@ -1,10 +1,13 @@
-"""The parser for our `.proto` files, and the private descriptor pool that it fills at import.
+"""The parser for our `.proto` files, and the private descriptor pool that it fills.
 
 The default pool of `google.protobuf` allows each name only once in a process. So an application that also imports a
 client generated from etcd's files would fail. A private pool avoids this, and needs no generated code.
 
 The parser supports a part of proto3: package, import, option go_package, message, enum, oneof, repeated, service.
 A descriptor set would need protoc for each installation from source, and again after each change of a `.proto` file.
+
+A file is parsed when one of its types is first used, so that a short program starts quickly. This needs no lock: the
+pool accepts the same file twice.
 """
 
 from __future__ import annotations
@@ -45,11 +48,13 @@ FILES = (
     "nodes.proto",
     "monitoring.proto",
 )
-"""The `.proto` files. Each comes after the files that it imports."""
+"""The `.proto` files."""
 
 PACKAGES = ("etcdserverpb", "mvccpb", "authpb", "leasepb", "v3electionpb", "v3lockpb", "grpc.health.v1", "ostraka.v1")
 
-_TOKEN = re.compile(r'//[^\n]*|("[^"]*"|[\w.]+|[{}()=;])|\s+|(.)')
+_TOKEN = re.compile(r'//[^\n]*|("[^"]*"|[\w.]+|[{}()=;])|(\S)')
+_IMPORT = re.compile(r'\nimport "(.+)";')
+_DECLARATION = re.compile(r"\n(?:package|message|service) ([\w.]+)")
 _OPTIONAL, _REPEATED = FieldDescriptorProto.LABEL_OPTIONAL, FieldDescriptorProto.LABEL_REPEATED
 _SCALARS = {
     name: getattr(FieldDescriptorProto, f"TYPE_{name.upper()}")
@@ -184,25 +189,56 @@ def json_name(name: str) -> str:
     return re.sub("_+(.?)", lambda match: match[1].upper(), name)
 
 
-def parse() -> list[FileDescriptorProto]:
-    """Parse all files, in the order of `FILES`."""
+# All are read at once: an upgrade may replace the files while this process runs.
+_TEXTS = {name: (Path(__file__).with_name("protocols") / name).read_text(encoding="utf-8") for name in FILES}
+_pool = DescriptorPool()
+
+
+def _files_by_declaration() -> dict[str, str]:
+    """The file of each message and service, by its full name."""
+    files = {}
+    for file, text in _TEXTS.items():
+        package, *names = _DECLARATION.findall(text)
+        files |= {f"{package}.{name}": file for name in names}
+    return files
+
+
+_FILE_OF = _files_by_declaration()
+
+
+@cache
+def load(name: str) -> Parser:
+    """Parse a file, and add it to the pool after the files that it imports."""
     known: dict[str, bool] = {}
-    folder = Path(__file__).with_name("protocols")
-    return [Parser(name, (folder / name).read_text(encoding="utf-8"), known).file for name in FILES]
+    for imported in _IMPORT.findall(_TEXTS[name]):
+        known |= load(imported).known
+    parser = Parser(name, _TEXTS[name], known)
+    _pool.AddSerializedFile(parser.file.SerializeToString())
+    return parser
 
 
-def _build_pool() -> DescriptorPool:
-    pool = DescriptorPool()
-    for file in parse():
-        pool.AddSerializedFile(file.SerializeToString())
-    return pool
-
-
-pool = _build_pool()
-"""The private descriptor pool, which shares no types with other libraries."""
+def complete_pool() -> DescriptorPool:
+    """The private descriptor pool with all files. It shares no types with other libraries."""
+    for name in FILES:
+        load(name)
+    return _pool
 
 
 @cache
 def message(name: str) -> Any:
     """The message class with this full name. Raises KeyError if it doesn't exist."""
+    load(_FILE_OF[name])
+    return GetMessageClass(_pool.FindMessageTypeByName(name))
+
+
+def service(name: str) -> Any:
+    """The descriptor of the service with this full name. Raises KeyError if it doesn't exist."""
+    load(_FILE_OF[name])
+    return _pool.FindServiceByName(name)
+
+
+def separate_message(text: str, name: str) -> Any:
+    """The message class with this full name in a `.proto` text that is no part of the API."""
+    pool = DescriptorPool()
+    pool.AddSerializedFile(Parser(name, text, {}).file.SerializeToString())
     return GetMessageClass(pool.FindMessageTypeByName(name))

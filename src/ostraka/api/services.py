@@ -20,36 +20,40 @@ class Method(msgspec.Struct, frozen=True):
 
 
 @cache
-def _all_methods() -> dict[str, Method]:
+def _method(path: str) -> Method:
     from ostraka.api import schema
 
-    methods = {}
-    for name in schema.FILES:
-        file = schema.pool.FindFileByName(name)
-        for service in file.services_by_name.values():
-            for method in service.methods:
-                path = f"/{service.full_name}/{method.name}"
-                methods[path] = Method(
-                    path,
-                    schema.message(method.input_type.full_name),
-                    schema.message(method.output_type.full_name),
-                    method.client_streaming,
-                    method.server_streaming,
-                )
-    return methods
+    service, _, name = path.rpartition("/")
+    if not service.startswith("/"):
+        raise KeyError(path)
+    try:
+        method = schema.service(service[1:]).methods_by_name[name]
+    except KeyError:
+        raise KeyError(path) from None
+    request, response = schema.message(method.input_type.full_name), schema.message(method.output_type.full_name)
+    return Method(path, request, response, method.client_streaming, method.server_streaming)
+
+
+@cache
+def _paths() -> list[str]:
+    from ostraka.api import schema
+
+    files = map(schema.complete_pool().FindFileByName, schema.FILES)
+    services = [service for file in files for service in file.services_by_name.values()]
+    return [f"/{service.full_name}/{method.name}" for service in services for method in service.methods]
 
 
 class _Methods(Mapping[str, Method]):
-    """All methods by path. They are created at the first use, which also loads protobuf."""
+    """All methods by path. Each is created at its first use, and the first one also loads protobuf."""
 
     def __getitem__(self, path: str) -> Method:
-        return _all_methods()[path]
+        return _method(path)
 
     def __iter__(self) -> Iterator[str]:
-        return iter(_all_methods())
+        return iter(_paths())
 
     def __len__(self) -> int:
-        return len(_all_methods())
+        return len(_paths())
 
 
 METHODS: Final = _Methods()

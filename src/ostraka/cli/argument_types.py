@@ -7,11 +7,12 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from ostraka.cli.serve.settings import quotes_error, seconds_argument
+from ostraka.cli.durations import seconds_argument
 from ostraka.client.address import parse_address
 from ostraka.client.connections.endpoints import has_login
 from ostraka.client.environment import ENDPOINTS_VARIABLE
 from ostraka.model.printed_ids import SIGNED_IDS, read_id
+from ostraka.model.variables import quotes_error
 
 
 def integer(minimum: int, maximum: int = (1 << 63) - 1) -> Callable[[str], int]:

@@ -20,10 +20,10 @@ from ostraka.cli.connection import (
     complete_tls,
 )
 from ostraka.cli.directories import LOADING_COMMANDS, open_directory
+from ostraka.cli.durations import duration_argument
 from ostraka.cli.exit_codes import print_error
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import FORMATS
-from ostraka.cli.serve.settings import duration_argument
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end

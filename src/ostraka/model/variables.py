@@ -27,3 +27,11 @@ def intended_name(name: str, known: Iterable[str], similarity: float = MIN_SIMIL
 
 def _letters(name: str) -> str:
     return "".join(filter(str.isalnum, name.lower())).replace("directory", "dir")
+
+
+def quotes_error(variable: str, text: str) -> str:
+    """The error message for an environment variable whose value is in quotes; "" if it is not."""
+    if len(text) < 2 or text[0] != text[-1] or text[0] not in "\"'":
+        return ""
+    shown = "in quotes" if variable.endswith("JOIN_USER") else text
+    return f"{variable} is {shown}: remove the quotes (`docker --env-file` takes them as part of the value)"

@@ -112,7 +112,7 @@ def test_each_request_has_its_response(version):
     ):
         response = questions.ask(file_containing_symbol=symbol)
         files = response.file_descriptor_response.file_descriptor_proto
-        assert files[0] == schema.pool.FindFileByName("rpc.proto").serialized_pb and len(files) == 3
+        assert files[0] == schema.complete_pool().FindFileByName("rpc.proto").serialized_pb and len(files) == 3
         assert response.valid_host == "h" and response.original_request.file_containing_symbol == symbol
     assert len(questions.ask(file_by_filename="kv.proto").file_descriptor_response.file_descriptor_proto) == 1
     numbers = questions.ask(all_extension_numbers_of_type="mvccpb.KeyValue").all_extension_numbers_response

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from ostraka.cli.serve.flags import IGNORED, KINDS, Kind
 from ostraka.errors import ConfigurationError
 from ostraka.model.durations import parse_duration
-from ostraka.model.ids import SECOND, Duration
+from ostraka.model.ids import Duration
 from ostraka.model.paths import S3_ENCRYPTION, require_local
-from ostraka.model.variables import MIN_SIMILARITY, intended_name
+from ostraka.model.variables import MIN_SIMILARITY, intended_name, quotes_error
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
 DEFAULT_PREFIX = "OSTRAKA_DEFAULT_"  # The prefix of the variables with the defaults of an image.
@@ -174,14 +174,6 @@ def _overriding(setting: Setting, other: Setting) -> Setting:
     return setting._replace(overridden=(*setting.overridden, other))
 
 
-def quotes_error(variable: str, text: str) -> str:
-    """The error message for an environment variable whose value is in quotes; "" if it is not."""
-    if len(text) < 2 or text[0] != text[-1] or text[0] not in "\"'":
-        return ""
-    shown = "in quotes" if variable.endswith("JOIN_USER") else text
-    return f"{variable} is {shown}: remove the quotes (`docker --env-file` takes them as part of the value)"
-
-
 def _check_kind(name: str, setting: Setting) -> None:
     if KINDS[name] is Kind.BOOLEAN and setting.text not in TRUE + FALSE:
         raise ConfigurationError(f'invalid boolean value "{setting.text}" for {setting.source}: give true or false')
@@ -219,21 +211,3 @@ def duration(setting: Setting) -> Duration:
         return parse_duration(setting.text)
     except ValueError as error:
         raise ConfigurationError(f'invalid duration "{setting.text}" for {setting.source}: {error}') from None
-
-
-def seconds_argument(text: str) -> float:
-    """Parse the argument of an option that takes seconds: a number, or a duration with units."""
-    try:
-        return float(text)
-    except ValueError:
-        return duration_argument(text) / SECOND
-
-
-def duration_argument(text: str) -> Duration:
-    """Parse the argument of an option that takes a duration."""
-    try:
-        return parse_duration(text)
-    except ValueError as error:
-        from argparse import ArgumentTypeError  # Loaded only for errors, like `difflib`.
-
-        raise ArgumentTypeError(f"{text!r} is not a duration: {error}") from None

@@ -59,12 +59,12 @@ def _answer(response: Any, request: Any) -> None:
                 for name in sorted({path.split("/")[1] for path in METHODS}):
                     response.list_services_response.service.add(name=name)
             case "file_by_filename":
-                _put_files(response, schema.pool.FindFileByName(request.file_by_filename))
+                _put_files(response, schema.complete_pool().FindFileByName(request.file_by_filename))
             case "file_containing_symbol":
                 _put_files(response, _file_of(request.file_containing_symbol))
             case "all_extension_numbers_of_type":
                 name = request.all_extension_numbers_of_type
-                schema.pool.FindMessageTypeByName(name)
+                schema.complete_pool().FindMessageTypeByName(name)
                 response.all_extension_numbers_response.base_type_name = name  # proto3 has no extensions.
             case _:
                 raise KeyError
@@ -77,10 +77,10 @@ def _answer(response: Any, request: Any) -> None:
 def _file_of(symbol: str) -> Any:
     """The file that declares a service, a method, a message, a field or an enumeration. Raises KeyError."""
     try:
-        return schema.pool.FindFileContainingSymbol(symbol)
+        return schema.complete_pool().FindFileContainingSymbol(symbol)
     except KeyError:
         within, _, last = symbol.rpartition(".")
-        file = schema.pool.FindFileContainingSymbol(within)  # A method is found by its service.
+        file = schema.complete_pool().FindFileContainingSymbol(within)  # A method is found by its service.
         service = file.services_by_name.get(within.rpartition(".")[2])
         if service is None or last not in service.methods_by_name:
             raise

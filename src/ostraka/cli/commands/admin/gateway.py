@@ -16,10 +16,10 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import add_key_options, add_tls_options, complete_tls, tls_of
+from ostraka.cli.durations import seconds_argument
 from ostraka.cli.exit_codes import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.cli.options import use_config_file
 from ostraka.cli.paths import path_argument, path_text
-from ostraka.cli.serve.settings import seconds_argument
 from ostraka.client.asynchronous import create_quorum_calls
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls

@@ -37,8 +37,8 @@ from ostraka.checkers.linearization import Explanation, explain
 from ostraka.checkers.models import MODELS, CasRegister, Independent, Model, Register, Together, by_key
 from ostraka.checkers.search import orders
 from ostraka.checkers.sessions import Guarantee
+from ostraka.cli.durations import duration_argument, seconds_argument
 from ostraka.cli.paths import path_text
-from ostraka.cli.serve.settings import duration_argument, seconds_argument
 from ostraka.cli.streams import OutputFailed
 from ostraka.cli.symbols import spell_missing_symbols
 from ostraka.model.durations import upper_bound

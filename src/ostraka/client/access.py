@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Iterable, Sequence
 from typing import Any
 
 from ostraka.client.asynchronous import AsyncClient
 from ostraka.client.blocking import Client
+from ostraka.client.blocking_kv import Transaction
 from ostraka.client.connections.calls import Calls
 from ostraka.client.threads import Result, ThreadShare
 
@@ -29,6 +30,11 @@ def calls_of(client: Client) -> Calls:
 def wait_for(client: Client, coroutine: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine in the event loop of a client, and return its result."""
     return client._thread.wait(coroutine)
+
+
+def put_many(transaction: Transaction, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+    """Set these keys to these values, in a transaction that only the caller's thread uses."""
+    transaction._wrapped._put_all(pairs)
 
 
 def arguments_of(client: Client) -> dict[str, Any]:

@@ -14,9 +14,10 @@ from ostraka.client.buckets import (
     AsyncRegister,
     AsyncSet,
     AsyncValue,
+    Plain,
 )
 from ostraka.client.operations import Key
-from ostraka.client.threads import BlockingWrapper, blocking, blocking_inline
+from ostraka.client.threads import BlockingWrapper, blocking
 
 
 class Value(BlockingWrapper[AnyValue]):
@@ -95,7 +96,8 @@ class BucketScan(BlockingWrapper[AsyncBucketScan]):
     def __iter__(self) -> Self:
         return self
 
-    __next__ = blocking_inline(AsyncBucketScan.__anext__)
+    def __next__(self) -> tuple[bytes, Plain]:
+        return self._wrapped._pop() or self._run(self._wrapped.__anext__())
 
 
 class Bucket(BlockingWrapper[AsyncBucket]):

@@ -22,7 +22,7 @@ class Scan(BlockingWrapper[AsyncScan]):
         return self
 
     def __next__(self) -> KeyValue:
-        return self._thread.run(self._wrapped.__anext__())
+        return self._wrapped._pop() or self._thread.run(self._wrapped.__anext__())
 
 
 AnyBasicKV = TypeVar("AnyBasicKV", bound=AsyncBasicKV)

@@ -332,6 +332,10 @@ class AsyncScan:
             raise StopAsyncIteration
         return self._page.pop()
 
+    def _pop(self) -> KeyValue | None:
+        """The next pair, if it needs no request. A blocking scan then saves the cost of running a coroutine."""
+        return self._page.pop() if self._page else None
+
     async def _next_pairs(self) -> list[KeyValue]:
         """The next page that is not empty. Empty: the scan has ended."""
         while self._more:
@@ -341,7 +345,7 @@ class AsyncScan:
                 self._is_certain = True
                 self._level.continue_at(reply.header)
             self._more = reply.more
-            if pairs := [*map(results.key_value, reply.kvs)]:
+            if pairs := results.key_values(reply):
                 self._continue_after(pairs[-1].key)
                 return pairs
         return []

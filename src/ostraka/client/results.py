@@ -7,6 +7,8 @@ from typing import Any
 
 import msgspec
 
+from ostraka.api import columns
+
 
 class KeyValue(msgspec.Struct, frozen=True, gc=False):
     """A key-value pair at some revision. For a deleted key, only `key` and `mod_revision` are set; `version` is 0."""
@@ -126,6 +128,13 @@ def key_value(message: Any) -> KeyValue:
     )
 
 
+def key_values(reply: Any) -> list[KeyValue]:
+    """Convert the pairs of `etcd.RangeResponse`."""
+    if columns.are_faster(reply.kvs):
+        return [*map(KeyValue, *columns.columns(reply, KeyValue.__struct_fields__))]
+    return [*map(key_value, reply.kvs)]
+
+
 def put_result(reply: Any) -> PutResult:
     """Convert `etcd.PutResponse`."""
     return PutResult(reply.header.revision, key_value(reply.prev_kv) if reply.HasField("prev_kv") else None)
@@ -133,7 +142,7 @@ def put_result(reply: Any) -> PutResult:
 
 def range_result(reply: Any, staleness: float | None = None) -> RangeResult:
     """Convert `etcd.RangeResponse`."""
-    return RangeResult(reply.header.revision, tuple(map(key_value, reply.kvs)), reply.more, reply.count, staleness)
+    return RangeResult(reply.header.revision, tuple(key_values(reply)), reply.more, reply.count, staleness)
 
 
 def delete_result(reply: Any) -> DeleteResult:

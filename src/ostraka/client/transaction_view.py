@@ -224,6 +224,13 @@ class TransactionView(AsyncBasicKV):
         self._savepoints.before_write((key,))
         self._writes[key] = write
 
+    def _put_all(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+        """Set many keys, without the messages and the coroutine that `put` needs for each."""
+        self._check_open()
+        writes = {key: Write(value) for key, value in pairs}
+        self._savepoints.before_write(writes)
+        self._writes.update(writes)
+
     def _without_later_writes(self) -> Self:
         """A view for reads, which count as this transaction's, but don't show what it writes from now on."""
         assert self._snapshot, "the view would choose another snapshot"
@@ -253,12 +260,19 @@ class _TransactionScan(AsyncScan):
     async def __anext__(self) -> KeyValue:
         while True:
             pair = await super().__anext__()
-            earlier = self._earlier.get(pair.key)
-            if self._writes.get(pair.key) is earlier:
+            if self._is_unchanged(pair.key):
                 return pair
+            earlier = self._earlier.get(pair.key)
             existed = pair.create_revision != UNCOMMITTED if earlier is None else earlier.value is not None
             if existed and (current := await self._kv.get(pair.key, timeout=self._timeout)) is not None:
                 return pair if self._request.keys_only else current
+
+    def _pop(self) -> KeyValue | None:
+        return self._page.pop() if self._page and self._is_unchanged(self._page[-1].key) else None
+
+    def _is_unchanged(self, key: bytes) -> bool:
+        """True if the transaction has not written this key since the scan began."""
+        return self._writes.get(key) is self._earlier.get(key)
 
 
 def _refuse_levels(level: Level) -> None:

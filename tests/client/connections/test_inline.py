@@ -21,7 +21,7 @@ import ostraka.blocking
 from ostraka.api import etcd
 from ostraka.client import Client, threads
 from ostraka.client.collections import search_fields
-from ostraka.client.connections import direct
+from ostraka.client.connections import direct, inline
 from ostraka.client.connections.direct_channel import DirectChannel
 from ostraka.errors import NotExecuted
 from ostraka.recipes import Queue
@@ -95,11 +95,26 @@ def test_buffered_writes_and_scans_do_not_switch_for_each_key(endpoint):
 
 
 @only_ostraka
+def test_a_scan_runs_one_coroutine_for_a_page(client):
+    with client.transaction() as t:
+        for number in range(30):
+            t.put(f"k/{number}")
+    with client.transaction() as t, mock.patch.object(inline, "begin", wraps=inline.begin) as begin:
+        for scan in (client.scan(prefix="k/", page=10), t.scan(prefix="k/", page=10)):
+            begin.reset_mock()
+            assert len([next(scan) for _ in range(30)]) == 30
+            assert begin.call_count == 3
+
+
+@only_ostraka
 def test_the_scan_of_a_bucket_switches_once_for_a_page(client):
     page = etcd.BucketScanResponse(pairs=[{"key": b"k", "value": {"type": "counter"}}] * 30)
     scan = client.bucket("counters").scan()
     with mock.patch.object(client._wrapped._calls, "unary", return_value=page):
         assert switches(lambda: [next(scan) for _ in range(60)]) == 2
+        with mock.patch.object(inline, "begin", wraps=inline.begin) as begin:
+            assert len([next(scan) for _ in range(60)]) == 60
+        assert begin.call_count == 2
 
 
 @only_ostraka

@@ -10,6 +10,8 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterator
+from functools import partial
+from io import TextIOWrapper
 from pathlib import Path
 from typing import IO, Final
 
@@ -63,19 +65,21 @@ def read_text(path: Path, decode: Callable[[bytes], str] = decode_text) -> str:
 
 
 def read_lines(file: IO[bytes], limit: int = -1) -> Iterator[str]:
-    """The lines of a file from its start, as `decode_text` has them, but with only one in memory.
+    """The remaining lines of a file or pipe, as `decode_text` has them, but with only one in memory.
 
     Raises NotText, and ValueError for a line with `limit` characters.
     """
-    file.flush()
-    with open(os.dup(file.fileno()), encoding="utf-8-sig", errors="surrogateescape") as text:
-        text.seek(0)
-        for number, line in enumerate(iter(lambda: text.readline(limit), ""), 1):
-            if _NOT_TEXT.search(line):
+    text = TextIOWrapper(file, encoding="utf-8-sig", errors="surrogateescape")
+    try:
+        for number, line in enumerate(iter(partial(text.readline, limit), ""), 1):
+            if ("\0" in line or not line.isascii()) and _NOT_TEXT.search(line):  # The search is slow.
                 raise NotText(number)
             if len(line) == limit:
                 raise ValueError(f"the line has {limit} characters or more")
             yield line.removeprefix("\ufeff")
+    finally:
+        if not file.closed:
+            text.detach()  # Otherwise it would close the file.
 
 
 def _checked(text: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pytest
@@ -12,9 +13,10 @@ import pytest
 from ostraka import __version__
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.commands.data import ls
+from ostraka.cli.commands.data import json_lines, ls
 from ostraka.cli.commands.data.ls import group_by_path
 from ostraka.cli.commands.data.txn import parse_txn
+from ostraka.client.connections import inline
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.timeouts import WHILE_STARTING
@@ -214,6 +216,18 @@ def test_an_import_with_a_wrong_line_writes_nothing(run, tmp_path, line, cause):
     code, shown = run("import", str(tmp_path / "file"))
     assert code == 1 and "line 3: " in shown and cause in shown
     assert run("ls") == (0, "")
+
+
+def test_an_import_parses_each_line_once_and_needs_no_call_for_each_key(run, tmp_path):
+    lines = "".join(f'{{"key":"{number}","value":"v"}}\n' for number in range(100, 600))
+    (tmp_path / "file").write_text(lines)
+    with (
+        mock.patch.object(json_lines, "read_lines", wraps=json_lines.read_lines) as read,
+        mock.patch.object(inline, "begin", wraps=inline.begin) as begin,
+    ):
+        assert run("import", str(tmp_path / "file")) == (0, "500 keys are imported\n")
+    assert read.call_count == 1 and begin.call_count < 10
+    assert run("export") == (0, lines)
 
 
 @pytest.mark.medium

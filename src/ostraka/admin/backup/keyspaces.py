@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.admin.backup.comparing import have_same_rows
-from ostraka.admin.bulk_puts import put_all, put_with_leases
+from ostraka.admin.bulk_puts import in_batches, put_all, put_with_leases
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
@@ -158,6 +158,7 @@ def put_keys(client: Client, name: str, file: BboltFile, ttls: dict[int, int], r
             "root, or copy them with `ostraka export` and `import`; nothing was written"
         ) from error
     # Of two restores at the same time, only one may begin.
-    yield from put_all(client, (pair for pair in newest_pairs(file) if not pair.lease), require_empty)
+    without_leases = ((pair.key, pair.value) for pair in newest_pairs(file) if not pair.lease)
+    yield from put_all(client, in_batches(without_leases), require_empty)
     if ttls:
         yield from put_with_leases(client, ttls, by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls))

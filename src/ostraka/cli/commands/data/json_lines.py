@@ -5,20 +5,20 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import shutil
+import pickle
 import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from itertools import chain
 from tempfile import TemporaryFile
-from typing import IO, Any, Final
+from typing import IO, Final
 
 import msgspec
 
-from ostraka.admin.bulk_puts import put_all
+from ostraka.admin.bulk_puts import Pair, in_batches, put_all
 from ostraka.admin.undo.plan import PAGE, Kind, Plan, PlannedWrite, kind_of
 from ostraka.admin.undo.writing import write_plan
-from ostraka.api import etcd
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
@@ -83,14 +83,16 @@ def import_keys(arguments: Sequence[str]) -> int:
     name, count = "standard input" if options.file == "-" else options.file, 0
     try:
         with ExitStack() as stack:
-            # The lines are read twice. A pipe can't do that, and a file could change in between.
-            copy = stack.enter_context(TemporaryFile())
-            shutil.copyfileobj(sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb")), copy)
+            file = sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb"))
             collections = stack.enter_context(closing(Plan()))
-            planned = _plan_collections(_pairs(copy, name), collections)
-            plain = (pair for pair in _pairs(copy, name) if not pair.lease and kind_of(pair.key) is Kind.PLAIN)
+            plain = stack.enter_context(TemporaryFile())  # Its batches wait there until all lines are checked.
+            collections.begin()
+            for batch in in_batches(_plain_pairs(_pairs(file, name), collections)):
+                pickle.dump(batch, plain)
+            plain.seek(0)
+            planned = sum(1 for _ in chain(collections, collections.skipped()))
             client = stack.enter_context(open_client(options))
-            for written in put_all(client, plain):
+            for written in put_all(client, _stored_batches(plain)):
                 count += written
             try:
                 skipped = write_plan(client, collections, TERMINAL)
@@ -106,17 +108,22 @@ def import_keys(arguments: Sequence[str]) -> int:
     return NOT_DONE if skipped else DONE
 
 
-def _plan_collections(pairs: Iterator[Any], plan: Plan) -> int:
-    """Plan the keys of collections, whose indexes plain puts would damage, and skip those with a lease. Counts both."""
-    planned = 0
-    plan.begin()
-    for pair in pairs:
-        if pair.lease:
-            plan.skip(pair.key, "it has a lease or a TTL, and would stay for ever here")
-        elif kind_of(pair.key) is not Kind.PLAIN:
-            plan.add(PlannedWrite(pair.key, pair.value, None))
-            planned += 1
-    return planned + sum(1 for _ in plan.skipped())
+def _plain_pairs(pairs: Iterator[tuple[bytes, bytes, bool]], plan: Plan) -> Iterator[Pair]:
+    """The pairs for plain puts. The plan gets those of collections, and skips those with a lease."""
+    for key, value, has_lease in pairs:
+        if has_lease:
+            plan.skip(key, "it has a lease or a TTL, and would stay for ever here")
+        elif kind_of(key) is Kind.PLAIN:
+            yield key, value
+        else:
+            plan.add(PlannedWrite(key, value, None))  # A plain put would damage the indexes.
+
+
+def _stored_batches(file: IO[bytes]) -> Iterator[list[Pair]]:
+    """The batches in a temporary file of this process."""
+    with suppress(EOFError):
+        while True:
+            yield pickle.load(file)
 
 
 def _fields(data: bytes) -> tuple[str | None, bytes | None]:
@@ -132,18 +139,19 @@ def _data(name: str, text: str | None, data: bytes | None) -> bytes:
     return data or (text or "").encode()
 
 
-def _pairs(file: IO[bytes], name: str) -> Iterator[Any]:
-    """The `KeyValue` of each line. Its `lease` is 1 if the line has any. Raises Refused."""
+def _pairs(file: IO[bytes], name: str) -> Iterator[tuple[bytes, bytes, bool]]:
+    """The key and the value of each line, and True if it has a lease. Raises Refused."""
+    decode = msgspec.json.Decoder(Line).decode
     number = 1
     text = ""
     try:
         for text in read_lines(file, MAX_LINE_CHARACTERS):
             if text.strip():
-                line = msgspec.json.decode(text, type=Line)
+                line = decode(text)
                 key, value = _data("key", line.key, line.key_base64), _data("value", line.value, line.value_base64)
                 if not key:
                     raise ValueError("the key is empty")
-                yield etcd.KeyValue(key=key, value=value, lease=int(bool(line.lease)))
+                yield key, value, bool(line.lease)
             number += 1
     except NotText as error:
         raise Refused(f"{name}, {error}; nothing was written") from None

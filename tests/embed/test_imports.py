@@ -36,6 +36,24 @@ def test_an_import_loads_only_what_it_needs(module, unwanted):
     assert not [name for name in loaded if name.startswith(unwanted)]
 
 
+def test_short_commands_load_only_the_basic_client_and_the_messages_for_keys():
+    program = """
+import sys
+from ostraka.api import schema, services
+from ostraka.cli.commands.data import kv, lease, ls, txn
+services.METHODS["/etcdserverpb.KV/Range"]
+print(schema.load.cache_info().currsize, *sys.modules)
+"""
+    parsed_files, *loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert parsed_files == "3"  # rpc.proto and the two files that it imports.
+    parts = {name.split(".")[1] for name in loaded if name.startswith("ostraka.")}
+    assert parts <= {
+        *["api", "cli", "client", "errors", "model", "system", "text", "translation", "transport", "under_pytest"]
+    }
+    unwanted = ("ostraka.cli.serve", "ostraka.client.collections", "ostraka.client.bft", "ostraka.client.buckets")
+    assert not [name for name in loaded if name.startswith((*unwanted, "yaml", "rich", "sqlite3"))]
+
+
 def test_the_package_shows_its_names_and_its_clients_load_no_server():
     program = """
 import sys, ostraka

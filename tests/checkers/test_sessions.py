@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import itertools
 import random
 from collections import Counter
@@ -144,6 +145,24 @@ def test_a_write_with_unknown_outcome_may_or_may_not_have_happened() -> None:
 def test_the_verdict_is_unknown_if_the_search_reaches_its_limit() -> None:
     history = as_transactions(sessions("wx1 wx2 wx3 wx4", "wx5 wx6 wx7 wx8", "rx1 rx5 rx4"))
     assert check_sequential(history, MultiRegister(), most_configurations=5).holds is None
+
+
+@pytest.mark.parametrize("guarantee", Guarantee)
+def test_the_steps_of_a_check_grow_with_the_history_and_no_faster(guarantee: Guarantee) -> None:
+    def calls(count: int) -> int:
+        rng = random.Random(1)
+        history, value = [], None
+        for number in range(count):
+            if rng.random() < 0.5:
+                value = number
+                history.append(Operation(rng.randrange(4), "write", value, None, 2 * number, 2 * number + 1))
+            else:
+                history.append(Operation(rng.randrange(4), "read", None, value, 2 * number, 2 * number + 1))
+        with cProfile.Profile() as profile:
+            assert check_sessions(history, only=guarantee).holds(guarantee)
+        return sum(function.callcount for function in profile.getstats())
+
+    assert calls(800) < 5 * calls(200)
 
 
 def test_guarantees_are_unknown_after_the_deadline() -> None:

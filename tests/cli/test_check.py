@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.checkers import sessions
 from ostraka.checkers.domain import CHECKS
 from ostraka.checkers.models import MODELS
 from ostraka.cli.commands.tools.check import HOLDS, UNKNOWN, VIOLATED, check
@@ -60,6 +61,33 @@ def test_the_cycle_of_a_sequential_violation_is_explained(tmp_path: Path, capsys
     text = STALE.replace('"process": 1', '"process": 0')
     assert check([write_file(tmp_path, "h.jsonl", text), "--model", "register", "--level", "sequential"]) == VIOLATED
     assert "T0 < T2, since process 0 ran T0 first" in capsys.readouterr().out
+
+
+def test_an_order_in_time_saves_the_search_for_a_sequential_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(sessions, "check_sequential")
+    history = write_file(tmp_path, "h.jsonl", STALE.replace("null", "1"))
+    assert check([history, "--model", "register", "--level", "sequential"]) == HOLDS
+
+
+def test_an_order_in_time_proves_nothing_if_a_process_goes_on_without_an_answer(tmp_path: Path) -> None:
+    text = "".join(
+        f'{{"type": "{kind}", "process": 0, "f": "{f}", "value": {value}}}\n'
+        for f, value, end in (("write", 1, "info"), ("read", "null", "ok"), ("read", 1, "ok"))
+        for kind in ("invoke", end)
+    )
+    history = write_file(tmp_path, "h.jsonl", text)
+    assert check([history, "--model", "register"]) == HOLDS
+    assert check([history, "--model", "register", "--level", "sequential"]) == VIOLATED
+
+
+def test_a_history_that_is_too_long_for_a_level_is_told_the_limit(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sessions, "MAX_OPERATIONS", 1)
+    assert check([write_file(tmp_path, "h.jsonl", STALE), "--model", "register", "--level", "causal"]) == UNKNOWN
+    assert "unknown: causal: this check takes at most 1 operations" in capsys.readouterr().out
 
 
 def test_the_reason_is_printed_for_each_impossible_next_operation(

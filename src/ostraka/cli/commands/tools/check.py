@@ -51,6 +51,7 @@ MAX_WEAKER_CONFIGURATIONS: Final = 100_000
 """Maximum number of configurations in the search for weaker levels that still hold."""
 MAX_WEAKER_OPERATIONS: Final = 1000
 """Maximum length of a history for which weaker session guarantees are checked after a violation."""
+SHORT_SEARCH_STEPS: Final = 50  # Search steps for each operation, when a stronger level is tried first.
 
 CheckResult = tuple[bool | None, list[Section]]
 """The result of a check: True, False, or None if it is unknown; and the sections of the HTML report."""
@@ -299,8 +300,12 @@ def _check_sessions(
         verdict = sessions.check_sessions(history, options.independent, time_limit)
         kept = [guarantee for guarantee in Guarantee if verdict.holds(guarantee)]
         report.add(f"holds: {', '.join(kept) or 'nothing'}")
+    elif holds:
+        report.add(f"holds: {level}")
+    elif len(history) > sessions.MAX_OPERATIONS:
+        report.add(f"unknown: {level}: this check takes at most {sessions.MAX_OPERATIONS:,} operations: record fewer")
     else:
-        report.add(f"holds: {level}" if holds else f"unknown: {level}")
+        report.add(f"unknown: {level}: {_TIMEOUT}")
     sections = [
         Section(f"{breach.guarantee}: {breach.pattern}", breach.story, breach.culprits) for breach in verdict.breaches
     ]
@@ -415,7 +420,10 @@ def _check_object(
 
     if options.level == SEQUENTIAL:
         kind, level = "sequentially consistent", Level.STRONG_SESSION_SERIALIZABLE
-        verdict = sessions.check_sequential(history, model, go_on=time_limit, found=found)
+        if _is_linearizable_in_process_order(history, options, time_limit):
+            verdict = sessions.Sequential(True)
+        else:
+            verdict = sessions.check_sequential(history, model, go_on=time_limit, found=found)
     elif options.level == BOUNDED:
         return _check_staleness(history, options, time_limit, report, model)
     else:
@@ -439,6 +447,20 @@ def _check_object(
             "All values were checked as values of one object. If they have the form [key value], use --independent."
         )
     return False, sections
+
+
+def _is_linearizable_in_process_order(
+    history: Sequence[Operation], options: argparse.Namespace, time_limit: _TimeLimit
+) -> bool:
+    """True if a short search finds an order in time. It proves sequential consistency, whose own search is slower."""
+    unanswered = set()
+    for operation in history:
+        if operation.process in unanswered:  # The order in time may have its earlier operation after this one.
+            return False
+        if operation.answered is None:
+            unanswered.add(operation.process)
+    steps = SHORT_SEARCH_STEPS * len(history)
+    return linearizability.check(history, _model(options, LINEARIZABLE), steps, go_on=time_limit).holds is True
 
 
 def _check_staleness(

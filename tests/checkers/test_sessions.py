@@ -6,6 +6,7 @@ import cProfile
 import itertools
 import random
 from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -168,8 +169,11 @@ def test_the_steps_of_a_check_grow_with_the_history_and_no_faster(guarantee: Gua
 def test_guarantees_are_unknown_after_the_deadline() -> None:
     history = sessions("wx1 rx1 rx", "wx2")
     everything = check_sessions(history, keyed=True)
-    deadline = iter(range(12))
-    until_deadline = check_sessions(history, keyed=True, go_on=lambda: next(deadline, None) is not None)
+    for steps in range(100):  # The first deadline that leaves time for a result.
+        until_deadline = check_sessions(history, keyed=True, go_on=partial(next, itertools.repeat(True, steps), False))
+        if until_deadline.breaches:
+            break
+        assert set(until_deadline.unknown) == ALL
     assert everything.holds(Guarantee.READ_YOUR_WRITES) is until_deadline.holds(Guarantee.READ_YOUR_WRITES) is False
     assert until_deadline.holds(Guarantee.CAUSAL) is None
     assert "unknown: " in str(until_deadline)

@@ -47,9 +47,8 @@ print(schema.load.cache_info().currsize, *sys.modules)
     parsed_files, *loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert parsed_files == "3"  # rpc.proto and the two files that it imports.
     parts = {name.split(".")[1] for name in loaded if name.startswith("ostraka.")}
-    assert parts <= {
-        *["api", "cli", "client", "errors", "model", "system", "text", "translation", "transport", "under_pytest"]
-    }
+    parts.discard("connecting")  # Only children of pytest load it.
+    assert " ".join(sorted(parts)) == "api cli client errors model system text translation transport under_pytest"
     unwanted = ("ostraka.cli.serve", "ostraka.client.collections", "ostraka.client.bft", "ostraka.client.buckets")
     assert not [name for name in loaded if name.startswith((*unwanted, "yaml", "rich", "sqlite3"))]
 

@@ -196,7 +196,7 @@ _pool = DescriptorPool()
 
 def _files_by_declaration() -> dict[str, str]:
     """The file of each message and service, by its full name."""
-    files = {}
+    files: dict[str, str] = {}
     for file, text in _TEXTS.items():
         package, *names = _DECLARATION.findall(text)
         files |= {f"{package}.{name}": file for name in names}

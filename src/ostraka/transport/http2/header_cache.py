@@ -165,7 +165,7 @@ class RequestCache(BlockCache[RequestHead]):
         known = self._known.get(block)
         if known is not None:
             return known.entry
-        numbers = _NUMBERS.search(block)
+        numbers = _NUMBERS.search(block) if _REQUEST_NUMBER in block else None  # `in` is several times faster.
         entry = None if numbers is None else self._read_numbered(block, numbers)
         return entry or self._read_timed(block)
 

@@ -170,11 +170,12 @@ class Database:
         """Execute a request, or return the stored reply if its session has executed it before."""
         context = self._context
         context.position += 1
-        if request.signature and context.needs_consent():
+        is_signed = len(request.signature) > 0
+        if is_signed and context.needs_consent():
             return signed.execute_once(context, request)
         if request.client == 0:
             context.submitter = context.origin
-            return self._begin_signed_session(request) if request.signature else self._execute(request.payload)
+            return self._begin_signed_session(request) if is_signed else self._execute(request.payload)
         earlier = context.sessions.earlier_reply(request, context.index, context.position)
         if earlier is None:
             return self._execute_in_session(request)

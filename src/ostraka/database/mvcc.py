@@ -219,11 +219,12 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     If the command doesn't need the previous value, the old pair may be `UNREAD`.
     """
     key, value, owner = command.key, command.value, command.lease
-    keeps = command.ignore_value or command.ignore_lease
+    keeps_value, keeps_lease = command.ignore_value, command.ignore_lease
+    keeps = keeps_value or keeps_lease
     if (keeps or not key) and (refused := put_error(command)):
         return refused
     current_name = layout.CURRENT + key
-    row = table.get(current_name) if command.prev_kv or command.ignore_value else table.summary(current_name)
+    row = table.get(current_name) if command.prev_kv or keeps_value else table.summary(current_name)
     old: KeyValue | None
     reported: KeyValue | None = UNREAD  # Equals `old`, but stays `UNREAD` if only a summary was read.
     if row is not None and row[0] == _SUMMARY:
@@ -237,8 +238,8 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
     if keeps:
         if old is None:
             return error_messages.KEY_NOT_FOUND
-        value = old.value if command.ignore_value else value
-        owner = old.lease if command.ignore_lease else owner
+        value = old.value if keeps_value else value
+        owner = old.lease if keeps_lease else owner
     if old is None:
         before = 0
         new = _KeyValue(key, revision, revision, 1, value, owner)

@@ -21,11 +21,11 @@ _PutDone: Final = commands.PutDone
 
 
 def put(context: Context, command: Put) -> Reply:
-    state = context.state
+    state, wants_previous = context.state, command.prev_kv
     if context.deletions.pending:
         context.deletions.prepare_put(command.key)
     with_results: Failure | bool = True
-    if command.prev_kv or command.ignore_value:
+    if wants_previous or command.ignore_value:
         cost = Cost(context.budget.strict)
         cost.add(context.table, (command,), state.revision)
         if not isinstance(with_results := context.budget.admit(cost), bool):
@@ -37,7 +37,7 @@ def put(context: Context, command: Put) -> Reply:
     old, new = done
     state.revision = revision
     context.changes.append(_Change(revision, command.key, mvcc.kept(old, len(command.value)), new))
-    return _PutDone(revision, old if command.prev_kv else None) if with_results else error_messages.RESULTS_OMITTED
+    return _PutDone(revision, old if wants_previous else None) if with_results else error_messages.RESULTS_OMITTED
 
 
 def delete_range(context: Context, command: DeleteRange) -> Reply:

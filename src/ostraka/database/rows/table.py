@@ -91,9 +91,12 @@ class MvccTable(Table):
         key, copy = self._prefix + key, self._prefix + copy
         self._add_pending(key, value)
         self._cache.update(copy, value)
-        # A pending write would hide a row that only the strategy has.
-        may_overwrite = len(value) < self._strategy.large_bytes and copy not in self._pending
-        if not (summary is not None and may_overwrite and self._strategy.overwrite(copy, value, key, summary)):
+        if (
+            summary is None
+            or len(value) >= self._strategy.large_bytes
+            or copy in self._pending  # It would hide a row that only the strategy has.
+            or not self._strategy.overwrite(copy, value, key, summary)
+        ):
             self._add_pending(copy, value)
 
     def commit(self) -> None:

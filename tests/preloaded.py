@@ -43,6 +43,7 @@ MODULES = (
 )
 CLIENT_MODULES = (
     "ostraka.cli.commands.admin.snapshot",
+    "ostraka.server.joining.restore",
     "ostraka.cli.commands.admin.member",
     "ostraka.cli.commands.data.kv",
 )

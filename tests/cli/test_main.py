@@ -136,11 +136,22 @@ def test_help_imports_no_server():
 
 
 @pytest.mark.medium
-def test_a_restore_imports_neither_the_recovery_nor_the_client_for_pbft():
-    program = "import sys, ostraka.cli.commands.admin.snapshot; print(*sys.modules)"
+@pytest.mark.parametrize(
+    ("command", "needed", "needless"),
+    [
+        ("restore", "backup.restoring.restore", "backup.recovery.salvage.users"),
+        ("status", "backup.etcd_file.contents", "backup.restoring.restore"),
+    ],
+)
+def test_a_snapshot_command_imports_no_code_of_other_commands(command, needed, needless):
+    program = (
+        "import atexit, sys; from ostraka.cli.__main__ import main; atexit.register(lambda: print(*sys.modules));"
+        f"main(['snapshot', '{command}', '--help'])"
+    )
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert "ostraka.backup.restoring.restore" in imported
-    assert not {"ostraka.backup.recovery.survivors", "ostraka.client.bft.quorum_calls"} & set(imported)
+    assert f"ostraka.{needed}" in imported
+    for name in (needless, "backup.recovery.survivors", "client.bft.quorum_calls"):
+        assert f"ostraka.{name}" not in imported
 
 
 def test_an_unreachable_server_is_reported_with_the_next_step(unreachable, capsys):

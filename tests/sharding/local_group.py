@@ -12,9 +12,11 @@ from ostraka.sharding.commands import (
     KeyRange,
     OwnedRange,
     Prepare,
+    Prepared,
     ReadAt,
     ReadClock,
     ReadOutcomes,
+    Resolve,
     TxnId,
     Write,
     decode_reply,
@@ -91,3 +93,9 @@ def prepare(who: TxnId, reads: str = "", writes: str = "", value: bytes | None =
     """Read the keys in `reads` and write those in `writes`. Each letter is a key."""
     written = [Write(each.encode(), value, sub) for sub, each in enumerate(writes)]
     return Prepare(who, who.start, tuple(key(each.encode()) for each in reads), tuple(written))
+
+
+def write(group: LocalGroup, timestamp: int, keys: str, value: bytes | None = b"old") -> None:
+    who = txn(timestamp - 1, 99)
+    assert type(group.do(prepare(who, "", keys, value))) is Prepared
+    group.do(Resolve(((who, timestamp),)))

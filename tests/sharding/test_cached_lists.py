@@ -11,14 +11,26 @@ from ostraka.database.ranges import key_counts, pages
 from ostraka.database.ranges.listing import Counting
 from ostraka.errors import Refused
 from ostraka.model.ids import SECOND
-from ostraka.sharding.commands import Adopt, BeginMove, Drop, Freeze, Load, Merge, ReadAt, ReadVersions, Resolve, Split
+from ostraka.sharding.commands import (
+    Adopt,
+    BeginMove,
+    Drop,
+    Freeze,
+    KeyRange,
+    Load,
+    Merge,
+    ReadAt,
+    ReadVersions,
+    Resolve,
+    Split,
+)
 from ostraka.sharding.groups import shard
 from ostraka.sharding.reads import fresh_snapshot
-from tests.sharding.local_group import LocalGroup, make_shard, prepare, txn
+from tests.sharding.local_group import LocalGroup, make_shard, prepare, txn, write
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
-from tests.sharding.test_moves_of_ranges import MOVED, write
 
 KEYS = [bytes([letter]) for letter in b"abcdefghijklmnopqrstuvwx"]
+MOVED = KeyRange(b"c", b"f")
 ALL = Range(b"a", b"\0")
 
 

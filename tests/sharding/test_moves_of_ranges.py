@@ -34,7 +34,7 @@ from ostraka.sharding.groups.holdings import EARLIER_COPY
 from ostraka.sharding.groups.shard import INVALID_COPY, Shard
 from tests.seeds import share
 
-from .local_group import LocalGroup, key, make_shard, prepare, txn
+from .local_group import LocalGroup, key, make_shard, prepare, txn, write
 
 MOVED = KeyRange(b"c", b"f")
 
@@ -49,12 +49,6 @@ def source() -> LocalGroup:
 def target() -> LocalGroup:
     """The data group 3, which owns the keys from b"m" on."""
     return LocalGroup(lambda table: Shard(table, 3, [(KeyRange(b"m", b""), 1)]))
-
-
-def write(group: LocalGroup, timestamp: int, keys: str, value: bytes | None = b"old") -> None:
-    who = txn(timestamp - 1, 99)
-    assert type(group.do(prepare(who, "", keys, value))) is Prepared
-    group.do(Resolve(((who, timestamp),)))
 
 
 def copy(source: LocalGroup, target: LocalGroup, upto: int, position: bytes = b"", epoch: int = 2) -> bytes:

@@ -13,7 +13,6 @@ import bcrypt
 import msgspec
 
 from ostraka.backup.etcd_file.bbolt import BboltFile
-from ostraka.backup.recovery.salvage.users import lock
 from ostraka.backup.restoring.etcd_directory import RestoredMember
 from ostraka.backup.restoring.new_directory import FIRST_INDEX, ROOT_PASSWORD_FILE, write_directory
 from ostraka.backup.restoring.restore import Restored, fill
@@ -108,6 +107,8 @@ def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | Non
     The new cluster has a new id. So it refuses members of the old cluster that are started again. Raises
     ConfigurationError, StorageError, OSError.
     """
+    from ostraka.backup.recovery.salvage.users import lock  # It imports much that a restore does not need.
+
     origin = blake2b(f"{config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     origin.update(recovered.origin())
 

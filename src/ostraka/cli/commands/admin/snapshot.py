@@ -9,24 +9,16 @@ from typing import Final
 
 import msgspec
 
-from ostraka.admin.reporter import receiving
+from ostraka.backup.etcd_file.bbolt import BboltFile
 from ostraka.backup.etcd_file.contents import DIGEST_BYTES, open_backup, summary
-from ostraka.backup.restoring.etcd_directory import require_whole_database
 from ostraka.backup.restoring.revisions import first_bump
 from ostraka.cli.argument_types import integer
 from ostraka.cli.backup.progress import TERMINAL, Progress, clear
-from ostraka.cli.connection import open_client
 from ostraka.cli.exit_codes import DONE, NOT_DONE, Subcommand, print_error
 from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
-from ostraka.cli.serve.command import configure
-from ostraka.client.access import calls_of, wait_for
-from ostraka.client.backup import save_backup
-from ostraka.consensus.engines import ENGINES
-from ostraka.database.mirror.steps import STILL_FENCED
 from ostraka.errors import ConfigurationError, OstrakaError
-from ostraka.server.joining.restore import restore_backup
 
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",
@@ -56,6 +48,10 @@ def save(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot save FILE`. Returns the exit code."""
     # Late imports let the other commands start sooner.
     from ostraka.admin.backup.certified import save_certified
+    from ostraka.admin.reporter import receiving
+    from ostraka.cli.connection import open_client
+    from ostraka.client.access import calls_of, wait_for
+    from ostraka.client.backup import save_backup
     from ostraka.client.bft.quorum_calls import QuorumCalls
 
     parser = command_parser(
@@ -94,6 +90,10 @@ def status(arguments: Sequence[str]) -> int:
 
 def restore(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot restore FILE`. Returns the exit code."""
+    from ostraka.cli.serve.command import configure
+    from ostraka.database.mirror.steps import STILL_FENCED
+    from ostraka.server.joining.restore import restore_backup
+
     parser = argparse.ArgumentParser(
         prog="ostraka snapshot restore",
         description="Create the data directory of a member of a new cluster from a backup of Ostraka or etcd. Run this "
@@ -133,11 +133,8 @@ def restore(arguments: Sequence[str]) -> int:
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
     _require_token(config.consensus, options)
     file = open_backup(options.file, options.skip_hash_check)
-    if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, not a backup.
-        if options.file.resolve().parent.name == "snap":
-            require_whole_database(file)
-        else:
-            print(f"warning: if {options.file} is from a killed etcd, it lacks acknowledged writes", file=sys.stderr)
+    if len(file.data) != file.size + DIGEST_BYTES:
+        _check_etcd_database(file)
     progress = Progress("wrote", 0, "{:,} changes".format)
     restored = restore_backup(config, file, options.bump_revision, options.mark_compacted, progress.advance)
     clear()
@@ -150,7 +147,19 @@ def restore(arguments: Sequence[str]) -> int:
     return DONE
 
 
+def _check_etcd_database(file: BboltFile) -> None:
+    """Check a file that is the database of an etcd, and not a backup."""
+    from ostraka.backup.restoring.etcd_directory import require_whole_database
+
+    if file.path.resolve().parent.name == "snap":
+        require_whole_database(file)
+    else:
+        print(f"warning: if {file.path} is from a killed etcd, it lacks acknowledged writes", file=sys.stderr)
+
+
 def _require_token(consensus: str, options: argparse.Namespace) -> None:
+    from ostraka.consensus.engines import ENGINES
+
     if consensus in ENGINES and ENGINES[consensus].signs and options.initial_cluster_token is None:
         raise ConfigurationError(_NEEDS_TOKEN)
 

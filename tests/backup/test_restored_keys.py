@@ -9,6 +9,7 @@ from ostraka.backup.etcd_file.key_rows import replaced_share
 from ostraka.backup.restoring import restored_keys
 from ostraka.database.commands import Compact, Put, ReadSweep, Sweep, Txn
 from tests.backup.random_databases import random_database, restored, saved
+from tests.conftest import replaces_compiled_code
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -27,6 +28,7 @@ def test_the_rows_are_the_same_with_any_window(seed, tmp_path, monkeypatch):
         assert restored(file, None, True).table.rows == expected, window
 
 
+@replaces_compiled_code
 @pytest.mark.parametrize(("versions", "is_compacted", "share"), [(1, False, 0), (3, True, 0), (3, False, 2 / 3)])
 def test_a_file_is_read_twice_only_if_it_has_history(versions, is_compacted, share, tmp_path, monkeypatch):
     monkeypatch.setattr(bbolt, "LEAF_BYTES", bbolt.PAGE_BYTES)

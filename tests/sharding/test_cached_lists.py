@@ -26,6 +26,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups import shard
 from ostraka.sharding.reads import fresh_snapshot
+from tests.conftest import replaces_compiled_code
 from tests.sharding.local_group import LocalGroup, make_shard, prepare, txn, write
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
@@ -66,6 +67,7 @@ def decoded(keyspace, query):
     return [(pair.key, pair.value, pair.mod_revision) for pair in done.kvs], done.more, done.count
 
 
+@replaces_compiled_code
 def test_a_repeated_list_reads_no_rows(monkeypatch):
     keyspace = filled(1 << 20)
     expected = listed(keyspace, ALL)

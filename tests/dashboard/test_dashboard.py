@@ -71,7 +71,7 @@ def add_other_data(client: Client, endpoints: list[str]) -> None:
         for _ in range(3):
             queue.put("cat.jpg")
     client.put("sagas/order/17", msgspec.json.encode(Progress(following="ship", error=HOSTILE)))
-    waits = Progress(steps=["wait for stock", "wait for payment"], tagged={"event stock": b"{}"}, wake_at=NEVER)
+    waits = Progress(steps=["/wait for stock", "/wait for payment"], tagged={"/event stock": b"{}"}, wake_at=NEVER)
     client.put("sagas/order/17b", msgspec.json.encode(waits))
     client.put("sagas/order/18", "null")
     client.put("sagas/order/19", json.dumps({name: {"toString": 1} for name in ("state", "error", "wake_at")}))

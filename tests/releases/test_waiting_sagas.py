@@ -76,7 +76,7 @@ def test_a_program_of_0_13_leaves_a_waiting_run_alone_and_keeps_its_events(tmp_p
 
             old = ["env", f"PYTHONPATH={source}", sys.executable, "-P", "-c", OLD_PROGRAM, *cluster.endpoints]
             output = subprocess.run(old, capture_output=True, text=True, check=True).stdout
-            assert "shipped" not in output and output.count("needs the step wait for payment") == 2
+            assert "shipped" not in output and output.count("needs the step /wait for payment") == 2
             assert {run.id: run.state for run in order.runs(client)} == {
                 "early": "sleeping",
                 "waiting": "sleeping",

@@ -24,9 +24,10 @@ CANCELLED: Final = "the run was cancelled"
 NEVER: Final = (1 << 63) - 1  # The `wake_at` of a wait without a timeout.
 
 # Older releases drop unknown fields when they rewrite a record. So waits and events are in fields that they keep.
-WAIT: Final = "wait for "
+# The slash tells them from the names of steps.
+WAIT: Final = "/wait for "
 """With an event's name, an entry of `steps`. Older releases lack this step, so they don't continue the run."""
-EVENT: Final = "event "
+EVENT: Final = "/event "
 """With an event's name, the key of its `StoredEvent` in `tagged`."""
 
 _NOT_WAITING: Final[dict[str, Any]] = {"error": "", "error_traceback": "", "is_waiting": False, "needs_retry": False}
@@ -134,11 +135,15 @@ def is_finished(record: bytes) -> bool:
 
 
 def cancelled(progress: Progress) -> Progress:
-    """The record of a run that is to be undone. A step that may be running must end first, and is undone, too."""
+    """The record of a run that is to be undone. A step that may be running must end first, and is undone, too.
+
+    A run with an event undoes at least its first step. Otherwise nobody would return a payment that came early.
+    """
     if progress.state != RUNNING or progress.failure:
         return progress
+    has_early_event = not progress.results and any(key.startswith(EVENT) for key in progress.tagged)
     may_have_begun = progress.began_at or not (progress.steps or seconds_until(progress.wake_at))
-    state = RUNNING if may_have_begun else UNDOING
+    state = RUNNING if may_have_begun or has_early_event else UNDOING
     return replace(progress, state=state, failure=CANCELLED, wake_at=0, **_NOT_WAITING)
 
 

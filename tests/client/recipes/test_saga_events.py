@@ -175,6 +175,38 @@ async def test_the_undos_of_a_cancelled_run_see_exactly_the_acknowledged_events(
     assert shop.refunded == [("charge", {"deposit": 1})]
 
 
+@pytest.mark.parametrize("events", [{}, {"payment": 5}])
+async def test_the_first_undo_sees_an_event_that_came_before_any_step(member, shop, events):
+    shop.during_payment = lambda: pytest.fail("a cancelled run has begun a step")
+    async with AsyncClient(member) as client:
+        await shop.saga.start(client, "1", HOUR)
+        for name, value in events.items():
+            await shop.saga.signal(client, "1", name, value)
+        await shop.saga.cancel(client, "1")
+        assert await shop.state_after_work(client) == "undone"
+    assert shop.refunded == ([(None, events)] if events else [])
+
+
+async def test_an_event_undoes_no_later_step_that_has_not_begun(member, shop):
+    async with AsyncClient(member) as client:
+        await shop.begin_wait(client)
+        await shop.saga.signal(client, "1", "payment", 5)
+        await shop.saga.cancel(client, "1")
+        assert await shop.state_after_work(client) == "undone"
+    assert (shop.shipped, shop.refunded) == ([], [("charge", {"payment": 5})])
+
+
+@pytest.mark.parametrize("name", ["wait for payment", "event payment"])
+async def test_a_step_is_not_taken_for_a_wait_or_an_event(member, name):
+    async def first(step):
+        return Decimal(1)
+
+    first.__name__ = name
+    saga = saga_of(first, lambda step: step.events)
+    async with AsyncClient(member) as client:
+        assert await saga.run(client, "1") == {name: Decimal(1), "<lambda>": {}}
+
+
 async def test_an_event_passes_every_wait_for_it_and_the_last_step_may_wait(member):
     async def first(step):
         step.wait_after("payment")

@@ -8,8 +8,8 @@ const MAX_SEARCHES = 100; // Its requests.
 const MAX_QUEUES = 50;
 const SAGAS = "sagas/";
 const SAGA_PAGE = 200; // Runs.
-const SAGA_WAIT = "wait for "; // See `WAIT`, `EVENT` and `NEVER` in saga_records.py.
-const SAGA_EVENT = "event ";
+const SAGA_WAIT = "/wait for "; // See `WAIT`, `EVENT` and `NEVER` in saga_records.py.
+const SAGA_EVENT = "/event ";
 const SAGA_NEVER = 2 ** 63;
 
 const folderEnd = (folder) => `${folder.slice(0, -1)}0`; // "0" follows the slash.

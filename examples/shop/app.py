@@ -172,7 +172,7 @@ async def buy(purchase: Purchase, response: Response) -> Order | None:
     try:
         await asyncio.wait_for(checkout.run(client, str(purchase.id), purchase), REPLY_TIMEOUT)
     except TimeoutError:  # The workers continue the run, if it has begun.
-        response.status_code = 202 if await checkout.status(client, str(purchase.id)) else 503
+        response.status_code = 202 if await orders.get(purchase.id) else 503
     return await orders.get(purchase.id)
 
 

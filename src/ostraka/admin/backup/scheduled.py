@@ -1,7 +1,9 @@
-"""The process that a member starts for each scheduled backup. It runs the ordinary save, and deletes old backups.
+"""The process of a member's scheduled backups. For each job, it runs the ordinary save, and deletes old backups.
 
-A slow or full backup disk therefore delays no request. Its output has the texts for events. The same process runs
+A slow or full backup disk therefore delays no request. Its output has the texts for events. The same program runs
 the ordinary restore for `--auto-restore`.
+
+A job takes nothing from the one before, and the first failure ends the process.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from queue import Queue
 from typing import Final, Literal
 
 import msgspec
@@ -26,6 +29,7 @@ from ostraka.admin.backup.scheduled_saves import IncrementalSave, ScheduledSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
+from ostraka.backup.chains.stream import read_frames
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.complete.links import Chains, chain_of
 from ostraka.backup.complete.locations import Directory, Location, location_of
@@ -33,7 +37,6 @@ from ostraka.backup.complete.lost import own_backups
 from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, ScheduleState
 from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, UNFINISHED, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
-    JOB_VARIABLE,
     BackupJob,
     BackupRecord,
     SaverCache,
@@ -45,7 +48,7 @@ from ostraka.backup.complete.survey import Survey, survey_of
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.keeping.space import BackupSpace, reports_same_space
-from ostraka.backup.pages import received_pages
+from ostraka.backup.pages import REQUEST
 from ostraka.client import Client
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted, OstrakaError, Refused
@@ -292,20 +295,23 @@ def _print(output: SaverOutput) -> None:
     sys.stdout.buffer.flush()
 
 
-def _end_with_member() -> None:
-    os.read(0, 1)
+def _receive_jobs(inputs: Queue[bytes]) -> None:
+    """Pass on the member's input, and end the process with the member, even if a location hangs."""
+    # With `sys.stdin`, this thread would hold a lock that Python needs when the program ends.
+    with suppress(OSError), open(0, "rb", closefd=False) as source:
+        for frame in read_frames(source):
+            inputs.put(frame)
     os._exit(1)
 
 
-def main() -> int:
-    job = msgspec.json.decode(os.environ.pop(JOB_VARIABLE), type=BackupJob)
-    page = next(received_pages(sys.stdin.buffer, sys.stdout.buffer, "cache"))
-    cache = msgspec.msgpack.decode(page, type=SaverCache)
-    threading.Thread(target=_end_with_member, daemon=True).start()
+def _run(job: BackupJob, cache: SaverCache) -> None:
+    """Run one job, and print its result. Raises OstrakaError or OSError."""
+    description = ""
     if not job.restores:
         lower_priority()
     try:
         if is_url(job.location):  # With a fixed name, the files of killed processes don't add up.
+            tempfile.tempdir = None  # Otherwise this directory would be inside that of the last job.
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
@@ -315,13 +321,22 @@ def main() -> int:
                 description = "; ".join([restore_lost(job, report), *report.warnings])
             else:
                 description = save_scheduled(job, cache, report)
-        _print(SaverOutput(description=description))
-    except (OstrakaError, OSError) as error:
-        sys.stderr.write(str(error))
-        return 1
     finally:
-        _print(SaverOutput(memory=cache.memory))
-    return 0
+        _print(SaverOutput(description=description, memory=cache.memory))
+
+
+def main() -> int:
+    """Run jobs until one fails, or the member ends this process."""
+    inputs: Queue[bytes] = Queue()
+    threading.Thread(target=_receive_jobs, args=[inputs], daemon=True).start()
+    sys.stdout.buffer.write(REQUEST)
+    sys.stdout.buffer.flush()
+    while True:
+        try:
+            _run(*msgspec.msgpack.decode(inputs.get(), type=tuple[BackupJob, SaverCache]))
+        except (OstrakaError, OSError) as error:
+            sys.stderr.write(str(error))
+            return 1
 
 
 if __name__ == "__main__":

@@ -14,7 +14,6 @@ from ostraka.model.paths import is_url, parse_s3_url
 from ostraka.system.whole_files import WholeFile
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
-JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
 LACKS_SPACE: Final = re.compile(r"lacks (\d+) MiB for the backup")  # In the error of a save, or of one of its parts.
 
 
@@ -59,7 +58,7 @@ class BackupJob(msgspec.Struct, frozen=True):
 
 
 class SaverCache(msgspec.Struct):
-    """The input of the process, by which it need not read a day's files again."""
+    """The input that comes with each job, by which the process need not read a day's files again."""
 
     manifests: dict[str, Manifest] = {}  # By their files.
     memory: bytes = b""  # A `WriterMemory` in msgpack. A save replaces it.
@@ -69,7 +68,7 @@ class SaverOutput(msgspec.Struct, omit_defaults=True):
     """A line of JSON from the process."""
 
     progress: str = ""
-    description: str = ""  # For the event at its end.
+    description: str = ""  # For the event at the end of a job. Only a job that has succeeded has one.
     memory: bytes = b""  # For the next `SaverCache`.
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, cast
 
@@ -36,12 +36,7 @@ class BackupProcess(asyncio.SubprocessProtocol):
     """A running backup. Its output goes to `on_data`."""
 
     def __init__(
-        self,
-        module: str,
-        arguments: Sequence[str],
-        on_data: Callable[[bytes], None],
-        on_end: Callable[[str], None],
-        variables: Mapping[str, str] | None = None,
+        self, module: str, arguments: Sequence[str], on_data: Callable[[bytes], None], on_end: Callable[[str], None]
     ) -> None:
         """Start a module of `ostraka`. `arguments`: see its function `main`.
 
@@ -54,11 +49,11 @@ class BackupProcess(asyncio.SubprocessProtocol):
         self._stopped = False
         # -P: import nothing from the working directory.
         command = (sys.executable, "-P", "-m", f"ostraka.{module}", *arguments)
-        self._starting: Final = asyncio.get_running_loop().create_task(self._start(command, variables))
+        self._starting: Final = asyncio.get_running_loop().create_task(self._start(command))
 
-    async def _start(self, command: Sequence[str], variables: Mapping[str, str] | None) -> None:
+    async def _start(self, command: Sequence[str]) -> None:
         try:
-            await start_child(self, command, variables)
+            await start_child(self, command, None)
         except OSError as error:
             self._stopped = True
             self._on_end(f"its process can't be started: {error}")

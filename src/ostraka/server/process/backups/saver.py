@@ -1,12 +1,12 @@
-"""Starts the process of each scheduled backup, `admin.backup.scheduled`, which is a client of this member.
+"""Runs each scheduled backup in a process of `admin.backup.scheduled`, which is a client of this member.
 
-It has no certificate or password. It gets a socket that only the member's user can reach, and a token for `root`.
+It has no certificate or password. For the time of a job, it gets a socket that only the member's user can reach, and a
+token for `root`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -20,7 +20,6 @@ from ostraka.backup.chains.checks import CheckedFile
 from ostraka.backup.chains.writer import WriterMemory
 from ostraka.backup.complete.schedule import (
     CALL_TIMEOUT,
-    JOB_VARIABLE,
     BackupJob,
     BackupRecord,
     ClusterFlags,
@@ -31,19 +30,18 @@ from ostraka.backup.complete.schedule import (
 )
 from ostraka.backup.complete.series import Writer
 from ostraka.backup.complete.survey import Survey
-from ostraka.backup.pages import framed
 from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.model.timeouts import extra_election_time
-from ostraka.server.backup.process import BackupProcess
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.connections.detector import ProtocolDetector
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import bind_until_closed
 from ostraka.server.joining import backup_search
 from ostraka.server.monitoring.needed_space import needed_space
+from ostraka.server.process.backups.saver_process import MAX_IDLE_TIME, SaverProcess
 from ostraka.server.process.backups.surveys import Surveyor
 from ostraka.server.services.cluster.service import known_members
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
@@ -60,7 +58,7 @@ SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the
 
 
 class ScheduledBackups:
-    """Starts the processes of scheduled backups. Implements `BackupSaver` and `Restorer`."""
+    """Runs the jobs of scheduled backups. Implements `BackupSaver` and `Restorer`."""
 
     def __init__(self, listener: Listener, config: ServerConfig, birth: Birth) -> None:
         began_empty = birth.voters and not birth.index
@@ -74,6 +72,7 @@ class ScheduledBackups:
         self._surveyor: Final = Surveyor(self._location, listener.loop)
         self._inode: Final = (config.data_dir / BIRTH_FILE).stat().st_ino
         self._memory = b""  # See `SaverCache`.
+        self._process: SaverProcess | None = None  # That of the last job.
 
     def record(self) -> BackupRecord:
         return read_record(self._record, self._location)
@@ -100,7 +99,9 @@ class ScheduledBackups:
         space = self.space(needed_space(self._listener.member, after_rewrite=True))
         job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=space)
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
-        self._task = self._listener.loop.create_task(self._run(replace(job, midnights=midnights), done))
+        job = replace(job, midnights=midnights)
+        is_frequent = settings.interval < MAX_IDLE_TIME * SECOND
+        self._task = self._listener.loop.create_task(self._run(job, done, keeps_process=is_frequent))
 
     def space(self, needed: int) -> MemberSpace:
         """`needed`: the free bytes beyond the margin that puts need."""
@@ -143,47 +144,36 @@ class ScheduledBackups:
         self._listener.member.access.backup_token = ""
         if self._task is not None:
             self._task.cancel()
+        if self._process is not None:
+            self._process.stop()
 
-    async def _run(self, job: BackupJob, done: Callable[[str, str], None]) -> None:
+    async def _run(self, job: BackupJob, done: Callable[[str, str], None], keeps_process: bool = False) -> None:
         access = self._listener.member.access
-        unread = bytearray()
+        if self._process is None or not self._process.reserve():
+            self._process = SaverProcess(self._take_output)
+        process = self._process
         description = ""
-
-        def received(data: bytes) -> None:
-            nonlocal description
-            unread.extend(data)
-            for _line in range(data.count(b"\n")):
-                line, _, unread[:] = unread.partition(b"\n")
-                if line:
-                    description += self._take_output(line)
-                else:  # See `backup.pages`.
-                    process.write(framed(msgspec.msgpack.encode(SaverCache(self._surveyor.manifests(), self._memory))))
-
-        ended: asyncio.Queue[str] = asyncio.Queue()
         access.backup_token = token = secrets.token_hex()
         try:
             with self._opened:
                 job = replace(job, endpoint=await self._listen(), token=token)
-                variables = {**os.environ, JOB_VARIABLE: msgspec.json.encode(job).decode()}
-                process = BackupProcess("admin.backup.scheduled", (), received, ended.put_nowait, variables)
-                self._opened.callback(process.stop)
-                failure = await asyncio.wait_for(ended.get(), SAVE_TIMEOUT)
+                cache = SaverCache(self._surveyor.manifests(), self._memory)
+                failure, description = await asyncio.wait_for(process.run(job, cache), SAVE_TIMEOUT)
         except (OSError, UnicodeError) as error:
             failure = str(error) or f"it has not ended within {SAVE_TIMEOUT // 3600} hours"
+        finally:
+            if keeps_process and description:
+                process.release()
+            else:
+                process.stop()
         access.backup_token = ""
         done(failure, description)
 
-    def _take_output(self, line: bytearray) -> str:
-        """Handle a line from the process, and return its description."""
-        try:
-            output = msgspec.json.decode(line, type=SaverOutput)
-        except ValueError:  # A library has printed it.
-            return ""
+    def _take_output(self, output: SaverOutput) -> None:
         self._memory = output.memory or self._memory
         if output.progress:
             timeline = self._listener.member.host.timeline
             timeline.record("backup", f"{timeline.name(self._listener.member.id)} {output.progress}")
-        return output.description
 
     async def _listen(self) -> str:
         make_private_directory(self._record.parent)

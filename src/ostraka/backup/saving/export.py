@@ -11,6 +11,7 @@ of the table. So a backup does not block the server's thread, even if the state 
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
@@ -18,7 +19,7 @@ from functools import partial
 from heapq import merge
 from itertools import accumulate
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 
@@ -236,5 +237,11 @@ def write_out(content: Callable[[], Iterator[bytes]]) -> int:
     return 0
 
 
+def exit_at_once(code: int) -> NoReturn:
+    """End the process. Unloading Python's modules would take a sixth of a small backup's CPU time."""
+    sys.stderr.flush()
+    os._exit(code)
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    exit_at_once(main())

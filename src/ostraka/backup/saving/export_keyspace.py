@@ -30,7 +30,7 @@ from ostraka.backup.etcd_file.history import History, change_row, last_changes, 
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
 from ostraka.backup.saving.current_keys import rows_at
-from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, of_current_keys, since_in, write_out
+from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
@@ -227,4 +227,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    exit_at_once(main())

@@ -123,11 +123,6 @@ class Cleanup:
             together = IDLE_SWEEPS if held.newest == newest else min(share, IDLE_SWEEPS)
 
 
-def saved_compaction(compacted: Timestamp, retained: int, timestamp: Timestamp) -> Timestamp:
-    """The compacted revision of a group in a backup. It exceeds the backup's timestamp if versions are missing."""
-    return max(min(compacted, timestamp), compacted - retained)
-
-
 def compact(ledger: GroupId, revision: int, may_delay: bool) -> Work[CompactDone | Failure]:
     """Compact the history below a revision in all groups: see `Coordinator.compact`."""
     snapshot = yield from fresh_snapshot(ledger)

@@ -11,27 +11,25 @@ of the table. So a backup does not block the server's thread, even if the state 
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
 from functools import partial
 from heapq import merge
 from itertools import accumulate
 from pathlib import Path
-from typing import Final, NamedTuple, NoReturn
+from typing import NamedTuple
 
 import msgspec
 
 from ostraka.backup.chains.stream import KEYS, Header, write_stream
 from ostraka.backup.complete.moment import MOMENT_BUCKET, Moment
 from ostraka.backup.etcd_file.bbolt import Buckets, Row, with_digest
-from ostraka.backup.etcd_file.contents import lease_row, with_only, without_history
+from ostraka.backup.etcd_file.contents import lease_row, without_history
 from ostraka.backup.etcd_file.history import History, last_changes
 from ostraka.backup.etcd_file.own_buckets import OBJECTS, own_buckets
 from ostraka.backup.etcd_file.users import auth_rows, role_rows, user_rows
 from ostraka.backup.pages import received_pages
-from ostraka.backup.saving.current_keys import CurrentKeys
+from ostraka.backup.saving.common import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions
@@ -49,19 +47,10 @@ from ostraka.node.basics.state_location import APPLIED, DESCRIPTORS, decode_meta
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.stores import open_reader
 from ostraka.storage.table.backing import successor
-from ostraka.system.files import is_regular_file, sync_file
-from ostraka.system.resources import lower_priority, raise_file_limit
-
-BLOCK_CACHE_BYTES: Final = 512 << 10
-"""A backup reads its blocks in order. With a cache that is larger than the CPU's, a scan takes a third longer."""
 
 MAX_INDEX_BYTES = 64 << 20
 """Maximum size of the log of a key index that a backup loads, for about 1.5 million keys. With a larger one, the
 process would double the member's memory. It then finds the current keys in the history."""
-
-
-Write = Callable[[Callable[[], Buckets]], Iterator[bytes]]
-"""Writes buckets in a format."""
 
 
 class MemberState(NamedTuple):
@@ -134,16 +123,6 @@ def _without_history(state: MemberState, buckets: Callable[[], Buckets], write: 
     return of_current_keys(buckets, [(state.table, current_rows)], state.database.revision, write)
 
 
-def of_current_keys(
-    buckets: Callable[[], Buckets], current: Iterable[tuple[TableView, Iterable[Row]]], revision: int, write: Write
-) -> Iterator[bytes]:
-    """A backup without history. `current`: tables, each with the rows of its keys at this revision."""
-    with closing(CurrentKeys()) as keys:
-        for table, rows in current:
-            keys.add(table, rows)
-        yield from write(lambda: with_only(buckets(), keys, revision))
-
-
 def _state_with_moment(directory: Path, wants_current_rows: bool) -> tuple[MemberState, bytes]:
     """Ask the server for moments until it has not flushed again before the table is open. Raises StorageError."""
     pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
@@ -212,35 +191,6 @@ def _export(directory: Path, flags: list[str]) -> Iterator[bytes]:
     else:
         state, moment = read_state(directory, wants_current_rows), b""
     return backup(state, moment, has_history) if since is None else changes_since(state, since, moment)
-
-
-def since_in(flags: list[str]) -> int | None:
-    return next((int(flag.removeprefix("--since=")) for flag in flags if flag.startswith("--since=")), None)
-
-
-def write_out(content: Callable[[], Iterator[bytes]]) -> int:
-    """Write a backup to the standard output, with a low priority. Returns the exit code."""
-    lower_priority()
-    with suppress(ValueError, OSError):  # All files of the table stay open, which the member itself doesn't need.
-        raise_file_limit()
-    try:
-        with open(1, "wb", buffering=0, closefd=False) as out:
-            for chunk in content():
-                view = memoryview(chunk)
-                while view:
-                    view = view[out.write(view) :]
-            if is_regular_file(1):
-                sync_file(1)
-    except (StorageError, OSError) as error:
-        sys.stderr.write(f"{error}\n")
-        return 1
-    return 0
-
-
-def exit_at_once(code: int) -> NoReturn:
-    """End the process. Unloading Python's modules would take a sixth of a small backup's CPU time."""
-    sys.stderr.flush()
-    os._exit(code)
 
 
 if __name__ == "__main__":

@@ -29,18 +29,17 @@ from ostraka.backup.etcd_file.contents import lease_row, without_history, withou
 from ostraka.backup.etcd_file.history import History, change_row, last_changes, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
+from ostraka.backup.saving.common import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.backup.saving.current_keys import rows_at
-from ostraka.backup.saving.export import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
 from ostraka.node.basics.state_location import DESCRIPTORS, stored_descriptor
-from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import LeaseState, OwnedRange, Timestamp
 from ostraka.sharding.groups import group_layout
-from ostraka.sharding.groups.rows import ShardState
+from ostraka.sharding.groups.rows import ShardState, saved_compaction
 from ostraka.sharding.routing import owner_at
 from ostraka.storage.stores import open_reader
 

@@ -16,7 +16,6 @@ from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.backup.process import BackupProcess, content_flags
-from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (
     HoldHistory,
     KeyRange,
@@ -27,6 +26,7 @@ from ostraka.sharding.commands import (
     VersionPage,
     encode,
 )
+from ostraka.sharding.groups.rows import saved_compaction
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import parts_by_owner

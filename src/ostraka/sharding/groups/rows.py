@@ -79,3 +79,8 @@ class PreparedTxn(msgspec.Struct, frozen=True, array_like=True, gc=False):
     writes: tuple[Write, ...]  # In the order of `sub`.
     reply: Prepared | LockedFirst | BatchPrepared | Executed | Reserved  # The reply to its command, for repetitions.
     deletions: tuple[DeletedRange, ...] = ()  # The parts whose keys are not removed yet.
+
+
+def saved_compaction(compacted: Timestamp, retained: int, timestamp: Timestamp) -> Timestamp:
+    """The compacted revision of a group in a backup. It exceeds the backup's timestamp if versions are missing."""
+    return max(min(compacted, timestamp), compacted - retained)

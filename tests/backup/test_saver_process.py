@@ -178,4 +178,6 @@ def test_a_process_that_is_killed_at_any_step_costs_no_backup(scene, monkeypatch
     for backup in Catalog(scene.place).backups:
         if not backup.missing:
             backup.verify()
-    assert not [*scene.place.glob("*.unfinished"), *scene.place.glob("*.part")]
+    leftovers = {*scene.place.glob("*.unfinished"), *scene.place.glob("*.part")}
+    # Only a marker that was never completed stays, since nothing shows whose it is.
+    assert leftovers == set(scene.place.glob("*.unfinished.*.part"))

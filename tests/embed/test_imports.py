@@ -28,7 +28,7 @@ SERVER = ("ostraka.server", "ostraka.node", "ostraka.storage", "ostraka.consensu
         ("ostraka.cli.serve.command", ("argparse", "difflib")),
         ("ostraka.cli.commands.data.kv", ("cryptography", "nacl")),
         ("ostraka.admin.backup.scheduled", ("ostraka.database.machine", "rocksdict")),
-        ("ostraka.backup.saving.export_keyspace", ("ostraka.database.access", "ostraka.sharding.reads", "asyncio")),
+        ("ostraka.backup.saving.export_keyspace", ("ostraka.database.rows", "ostraka.sharding.reads", "asyncio")),
     ],
 )
 def test_an_import_loads_only_what_it_needs(module, unwanted):

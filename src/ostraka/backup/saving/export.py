@@ -29,7 +29,7 @@ from ostraka.backup.etcd_file.history import History, last_changes
 from ostraka.backup.etcd_file.own_buckets import OBJECTS, own_buckets
 from ostraka.backup.etcd_file.users import auth_rows, role_rows, user_rows
 from ostraka.backup.pages import received_pages
-from ostraka.backup.saving.common import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
+from ostraka.backup.saving.output import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions

@@ -29,8 +29,8 @@ from ostraka.backup.etcd_file.contents import lease_row, without_history, withou
 from ostraka.backup.etcd_file.history import History, change_row, last_changes, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
-from ostraka.backup.saving.common import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.backup.saving.current_keys import rows_at
+from ostraka.backup.saving.output import BLOCK_CACHE_BYTES, Write, exit_at_once, of_current_keys, since_in, write_out
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError

@@ -1,4 +1,4 @@
-"""The code that `export` and `export_keyspace` share. Neither loads the other: imports are most of a small backup."""
+"""The output of `export` and `export_keyspace`. Neither loads the other, since imports are most of a small backup."""
 
 from __future__ import annotations
 

@@ -4,6 +4,12 @@ The numbers of writes follow the time of day, so each entry belongs to one of th
 the entries of lifetimes that have ended. Writes keep them, since another replica may have a renewal that closes the
 gap. Only `background.tombstones` removes them, once all owners have the same row.
 
+A context includes hidden entries, so a client's removal or assignment overrides them, too. A write leaves at most 32
+lifetimes in a row: it joins the oldest ones. So a late renewal that bridges all later gaps also keeps the values before
+them. A member that has missed a longer TTL records too short a period. Reads close the gap before it, unless that
+member has gone on writing until the longer TTL has passed, too. A row without lifetimes has a single one, from 0 to its
+last write.
+
 Design:   docs/decisions/0086-rows-record-their-lifetimes.md.
 Evidence: tests/buckets/test_expiry_laws.py.
 """

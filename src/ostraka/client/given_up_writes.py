@@ -7,6 +7,9 @@ until a request that changes nothing has done so.
 A sharded keyspace ignores the session of an interactive transaction. It executes only one commit with each id, so there
 a commit that changes nothing uses up the id.
 
+At a keyspace's own port, a client can't tell that it is sharded, so it sends the empty commit to the default keyspace,
+too, which refuses it. A `proclaim` needs no fence, since it compares the revision of its key.
+
 Evidence: tests/client/test_given_up_writes.py. Reasons: docs/decisions/0098-writes-of-keys-use-sessions.md.
 """
 

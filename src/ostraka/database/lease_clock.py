@@ -6,6 +6,10 @@ reading, so it counts once. History, tokens and sessions stay with cluster time.
 
 Within one boot, the uptime measures it, since nobody can set that clock. Only the wall clock reaches across boots.
 
+The stored cluster time is from before the reading, so a delayed command can only extend leases. If another leader
+grants or renews without a reading, as in a cluster, that discards the reading, and the next opening counts nothing. A
+downtime above a year is subtracted from all deadlines, so that none overflows after a clock has jumped by decades.
+
 Design:   docs/decisions/0095-downtime-counts-for-a-directory.md.
 Evidence: tests/database/test_lease_clock.py, tests/embed/test_downtime.py.
 """

@@ -3,6 +3,9 @@
 A refused request releases its locks, and takes a place in each of its groups. Once no holder and no older waiter is in
 its way, it makes an ordinary attempt. Only an older request can make that one fail, so the oldest always commits.
 
+Before command version 15, a writer waits for the holder, but may abort a younger one (wound-wait). A command whose
+reads have changed uses `LockFirst`. Nodes pause between their writers of a busy key. Some writers can starve.
+
 Reasons: docs/decisions/0071-locks-have-a-queue.md.
 """
 

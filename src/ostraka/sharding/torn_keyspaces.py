@@ -7,6 +7,8 @@ their last common commit by its id, which is never used again, and the other one
 A new commit would replace this evidence. So a group gets no steps before it has passed: see
 `node.sharding.group_checks`.
 
+The check reads the ledger, the group, and the ledger again, so lag raises no false alarm.
+
 Evidence: tests/sharding/test_tears.py. Reasons and limits: docs/decisions/0041-groups-are-compared-with-the-ledger.md.
 """
 

@@ -3,6 +3,9 @@
 A location can't tell what it has lost. So each saving member remembers the backups that it has seen, for as long as the
 rules would keep them. It does not matter why one is missing: for lack of space, or because somebody has deleted it.
 
+With `--backup-retention`, the next manifest also records how far back the lost backups reached, so each member that
+saves later reports that gap. Only the members that have saved or pruned backups know of other losses.
+
 Evidence: tests/backup/test_retention_model.py, tests/backup/test_keeping.py.
 """
 

@@ -2,6 +2,9 @@
 
 This module finds the backups that a save may delete. `rules` chooses among them, and `files` deletes.
 
+If daily backups of several days have the same chains, they go only after all older ones. If only some keyspaces are
+idle, a new chain of theirs may thus wait for some days.
+
 Evidence: tests/backup/test_series.py, tests/backup/test_series_model.py, tests/backup/test_retention_model.py.
 """
 

@@ -4,6 +4,10 @@ Device numbers don't tell which directories share their free space: btrfs subvol
 layers each have their own. So it is measured. Leaving the member's space in every directory would need no measurement,
 but a small volume for backups would then keep only one.
 
+Two directories share their free space if they report the same amount of it, both before and after a file of 512 KiB is
+written to one of them. btrfs and ZFS may report a change late, so a member waits up to 40 s for it, and deletes nothing
+more meanwhile.
+
 Evidence: tests/clusters/test_shared_space.py.
 """
 

@@ -8,6 +8,9 @@ know the new ring. From then on, the earlier owner accepts only writes that the 
 
 An earlier owner that misses the end of the change may still execute a write, but can't complete it. The new owners may
 execute its retry without asking that member. So a former owner passes on no rows: by no write, read, delivery or hint.
+
+A leaving owner forwards requests to a healthy owner that stays, and other members ask that one first. Otherwise the
+change could end during a write. Its coordinator would have to give it up, and the new owners could not retry it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Polls: one request to several members, whose responses are collected."""
+"""Polls: one request to several members, whose responses are collected.
+
+Owners normally conclude from each other's answers that a write is lost, or that nothing concurrent can arrive. With
+sloppy quorums, they first ask all members of the ring whether the partition has hints.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 Rows omit the dependencies that all owners have: see `pruning`. But an owner may later start from an older copy of its
 disk, which lacks them. So each owner numbers its confirmations, and stores the last number. Rows and sessions keep the
 numbers, and an owner that meets a higher one than it has stored must catch up first.
+
+A row gets receipts if its context covers more than six partitions. Writes that an owner still lacks can't be omitted,
+since nothing else would make that owner wait. So rows stay large while an owner is unreachable, and shrink with a later
+write.
 """
 
 from __future__ import annotations

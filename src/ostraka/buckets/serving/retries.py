@@ -10,6 +10,9 @@ the other copy could arrive late, and undo later writes.
 Some clients don't say which attempt is a retry. Their first attempts must work while an owner is away, so they can't
 wait for all. Instead each attempt *claims* the id at a majority. Majorities overlap, so a retry learns of all earlier
 claimants, and must hear from these. If a write needs no majority, its claim waits only briefly for one.
+
+Without an age, a retry looks exactly like a first attempt to a member that has forgotten its id, or was cut off from
+its claim. To refuse the retry, the member would have to refuse first attempts, too.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The holder transfers them by a write of its own. So a message that is lost or repeated never creates rights. If no owner
 writes under the holder's actor any more, the first owner takes them over.
+
+An actor ends when its partition moves, or its member is dropped or takes a new actor. A leaving owner spends no rights,
+since its write could arrive after the takeover.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ sessions. So only the first write of each session compares the schema's value, w
 
 This code runs inline: see `connections.inline`. All that it keeps between calls are hints.
 
+Only the ordinary transaction can raise `AlreadyExists`. A hot row takes one at once, to wait for its reservation.
+
 Evidence: tests/client/collections/test_collection_requests.py.
 """
 

@@ -4,6 +4,9 @@ A row is incomplete if it lacks a field whose default varies, such as with `defa
 stores that value, so that all later readers and the indexes have the same one. The write is a part of the
 program's transaction only if that one looks the row up by this field. If it is refused, a read fails if the default
 differs at each run, and a lookup fails if it would select the wrong rows.
+
+A collection remembers the entries that it can't repair by their number and a revision, so these add no request to a
+lookup. It does not remember a refused write, since a refusal can end at any time.
 """
 
 from __future__ import annotations

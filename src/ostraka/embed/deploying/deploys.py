@@ -2,6 +2,10 @@
 
 `database.objects.code` has the rules. Each round of the task looks at the table, and takes the next step, so any member
 may crash at any time. `code_change` has the steps during a change of the code, and `checkpointer` those in between.
+
+After a member has announced its clean stop, the others confirm that they will keep running, since a frozen member keeps
+its connections open. If too few confirm, they stop proposing calls, so that the stopping member's saved state stays the
+newest.
 """
 
 from __future__ import annotations

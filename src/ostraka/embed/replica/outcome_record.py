@@ -4,6 +4,9 @@ The active code prevents most such repetitions. This covers the others: a held u
 and a changed value. The record is a file, since the table lags behind the answered calls, and PBFT's members
 must have the same rows. It is not synced: an older record still checks the calls up to its own.
 
+The checksums of attributes may take 5% of a member's time. A quiet member can save up to 0.1 s of this budget for
+later.
+
 Evidence: tests/embed/test_new_code.py, tests/embed/test_changed_values.py.
 """
 

@@ -1,6 +1,9 @@
 """The time of applying writes, on its way from the groups to the accounts of their callers.
 
 A log entry names no caller, and has the requests of many. So the node that answers a request charges for it.
+
+The state machine has no clock, so each entry's measured time is divided in proportion to the work that its requests
+report.
 """
 
 from __future__ import annotations

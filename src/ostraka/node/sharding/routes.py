@@ -6,6 +6,8 @@ that this node has seen of its group, and no replica answers a query before it h
 Nearly every request needs the ledger's snapshot. So that the ledger does no work for each of them, its results carry
 the snapshot, the route keeps it, and all works of a turn share one read index.
 
+A kept snapshot serves writes and serializable reads for 100 ms.
+
 Evidence: tests/node/remote/test_routes.py.
 """
 

@@ -4,6 +4,10 @@ This is the only rule, for all engines and groups. An engine compacts its log wi
 bounds its memory and the time of a start. The write-ahead log retains the released segments, and the engine reads them
 with `LoadRetained`. See docs/decisions/0067.
 
+Safety: the log also has proposals that were never decided. But if a replica has applied an index from its own log, the
+newest record of that index is the decided entry. So a replica sends no record from before its last installed snapshot
+or log recovery, and none from before a missing segment. PBFT sends each entry with its certificate.
+
 Evidence: tests/node/test_log_retention.py, tests/costs/test_catching_up.py.
 """
 

@@ -3,6 +3,10 @@
 Dates alone would not do: a clock that jumps, or members whose dates differ, would replace a week within minutes. Series
 time would not do either, since it stands still while saves fail. So a running member counts by its own `Clock`.
 
+A start counts as one midnight. The count never exceeds the difference between the dates of the save and of the newest
+backup, or each restart would cost a day. An empty file `replaced-…` marks each replacement until a save is complete, so
+that retries cost no further day.
+
 Evidence: tests/backup/test_space_promises.py.
 """
 

@@ -6,6 +6,10 @@ A *series* is the scheduled backups of one cluster, and a *survey* is a listing 
 `for_history` is the additional free space, in bytes, that would avoid an early compaction. The alarms of the member's
 `fence` are the CORRUPT alarms.
 
+The member first rewrites its files if more than a ninth of them is obsolete. It needs a majority, since only the
+current record of the series says which backups are its own. It deletes none during the alarm CORRUPT, since the newest
+backup may then have wrong data. Pruning takes no lock: it keeps the backup that a running save continues.
+
 Evidence: tests/clusters/test_shared_space.py, tests/backup/test_pruning.py.
 """
 

@@ -3,6 +3,9 @@
 Such files are often temporary, like those of an undo or of `backup verify`. The start of a shortage would not tell
 their age: on a disk that backups have filled, a small shortage may have lasted for hours.
 
+Two cases can't wait. Once the margin that puts need is missing, all files count at once. And for history, they count
+once the data has grown by a hundredth of the headroom, or a runaway would fill the disk before the compaction ends.
+
 Evidence: tests/backup/test_pruning.py.
 """
 

@@ -6,6 +6,9 @@ in one *common* batch, and the nodes take turns.
 Its wait has a time limit, or one lasting lock would hold up all of them. It then commits those whose keys are free. The
 others are *overdue*: they wait without a limit, and only with transactions that need one of their keys.
 
+Later writes of their keys join them. The common batch waits for the time that the ledger needs for 30 decisions, but at
+least 0.1 s and at most 1 s.
+
 Evidence: tests/sharding/test_waiting_batches.py. Reasons: docs/decisions/0071-locks-have-a-queue.md.
 """
 

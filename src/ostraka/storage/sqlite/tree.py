@@ -4,6 +4,10 @@ A change makes new nodes, and alters none. So a root is a snapshot. A child is e
 or a `Ref` to a saved one. Each read follows the checksums from the root, so it also notices a node that is whole, but
 missing, outdated or misplaced.
 
+A new row of 1,000 bytes or more gets a leaf of its own, so that later keys don't rewrite it. That slows a scan of such
+keys if they are not cached. Such rows get no stubs: an uncached list would be slower still, and a salvage would have no
+second copy of a value.
+
 Follows:  Rodeh, "B-trees, Shadowing, and Clones" (2008); the block pointers of ZFS.
 Evidence: tests/storage/test_sqlite_store.py.
 """

@@ -1,4 +1,8 @@
-"""The thread that does all writes and syncs of a SQLite store, so that the event loop never waits for them."""
+"""The thread that does all writes and syncs of a SQLite store, so that the event loop never waits for them.
+
+A save writes the changed nodes in one transaction, syncs SQLite's WAL, marks the flush, and moves the WAL into the main
+file.
+"""
 
 from __future__ import annotations
 

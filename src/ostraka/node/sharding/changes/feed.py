@@ -7,6 +7,9 @@ A `Stretch` has the changes of a range of revisions. It `is_long` if it is one r
 parts. A *pass* is a scan of the changes (a `Merge`). A `Snapshot` is a read timestamp, and no copy of the data. Its
 `permissions` are an auth revision.
 
+Each owner of watched keys turns its committed writes into versions, and returns a page of changes. The feed publishes
+the revisions that all owners have reached, and keeps the rest.
+
 Evidence: tests/node/remote/test_change_feed.py.
 """
 

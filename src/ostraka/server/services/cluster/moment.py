@@ -7,6 +7,8 @@ the ledgers pause their commits meanwhile. The result does not depend on the pau
 The first attempt ends its pause once the flush has begun, since RocksDB has then usually fixed its content. If the
 files have later entries after all, the backup's process asks again, and further attempts pause for the whole flush.
 
+The member also reads the leases of the sharded keyspaces during the pause.
+
 Evidence: tests/backup/test_moment.py.
 """
 

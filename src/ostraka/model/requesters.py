@@ -3,6 +3,9 @@
 A caller whose put has timed out may write a newer value elsewhere. If the old put still waited in some queue, it could
 replace that value seconds later. So a request carries its requester, and each queue asks it before the request leaves.
 
+A PBFT member repeats a signed batch until all its callers have left, or for five election timeouts. Then their outcome
+is unknown, and it never sends the batch again. A member that hears no quorum also forgets the batches of others.
+
 Evidence: tests/server/rpc/test_abandoned_calls.py.
 """
 

@@ -1,4 +1,9 @@
-"""The host of all groups of one process: it opens, starts and deletes them, and joins the parts that they share."""
+"""The host of all groups of one process: it opens, starts and deletes them, and joins the parts that they share.
+
+The groups share the `Links` to other nodes, the `Turns`, the `DurableLog`, which holds back each message until its
+records are durable, and the `Flusher`, which makes applied changes durable. `HostCore` stops them all if the disk
+fails.
+"""
 
 from __future__ import annotations
 

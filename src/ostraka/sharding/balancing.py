@@ -7,6 +7,10 @@ Ascending keys all go to one range, however it is split. So that range moves on 
 While there are few writes, groups that had no range get their share of the stored data.
 
 Keys outside the ledger's group need two-phase commit. So by default, ranges move only for space: see `Spreading`.
+
+A range moves only if it takes at most half of the free space on each node of the target. A range of over 64 MiB is
+halved until a part fits. If none does, another group gets the range. While a data node leads the ledger, only its own
+free space and that of the target's leader are known.
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 """The backups in a location, and the choice of one. A choice between branches is never guessed.
 
+Copies have equal cluster ids, so the ids in two manifests can only show that their clusters are different. An older
+backup has no series, and lists its ancestors instead. Two such backups are in one branch if one descends from the
+other, or if different members have saved them under one cluster id. A given time is compared with the end of each save,
+since the saved moment may be just before that end.
+
 Evidence: tests/backup/test_choice.py. Design: docs/decisions/0081-a-series-has-one-writer.md.
 """
 

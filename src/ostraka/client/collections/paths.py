@@ -1,5 +1,9 @@
 """The path of a dotted name such as `lines.sku`: the fields, dicts and lists through which it leads in a class.
 
+No stored default can stand for a missing parent, and a row without its list has no entry by which a lookup could find
+it. So each row that lacks a part of a path has a mark, until a reader has stored that part, even a constant one. An
+empty container as a default gives no values, and so needs no second request.
+
 Evidence: tests/client/collections/test_paths.py.
 """
 

@@ -4,6 +4,9 @@ An endpoint that gets many such calls has a second connection for them, which on
 can spoil only that connection. There are no rules for retries here: unless the attempt succeeds soon, `Calls` continues
 with it in the loop, as with any other first attempt.
 
+If the attempt fails, or takes 0.25 s, the loop takes it over with its socket. Both connections must reach the same
+member, so that an endpoint's serializable reads still show its writes.
+
 Evidence: tests/client/connections/test_direct.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
 """
 

@@ -9,6 +9,11 @@ Evidence: tests/consensus/pbft/test_certificates.py.
 
 An engine never checks a signature itself. A signed message waits until the driver has verified all of its `claims`. If
 a message would be invalid even with valid signatures, it is discarded without verification.
+
+The digest of a PRE_PREPARE, PREPARE or COMMIT is that of the entry. A CHECKPOINT has the configuration's first view,
+and the digest of the `SnapshotMeta`. A VIEW_CHANGE or NEW_VIEW has that of the message, and a CHANGE_REQUEST that of
+the new `Members`. A SEAL covers the requests of a member's clients, with incarnation and batch number as view and
+index.
 """
 
 from __future__ import annotations

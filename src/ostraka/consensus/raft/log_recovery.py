@@ -5,10 +5,19 @@ Follows:  Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage
 Departs:  the paper repairs a damaged log entry by entry. Here no entry of a damaged log is trusted, so no replica is
           asked which entries may be forgotten. Only term and vote must survive: `storage.log.hard_state` has a copy.
 Evidence: tests/stories/raft/test_log_recovery.py, invariants.QuorumLog, invariants.CommittedIsDurable, and the
-          simulator with the faults BitRot and LastCopies. Proof: docs/decisions/0006-a-damaged-log-is-recovered.md.
+          simulator with the faults BitRot and LastCopies. Design: docs/decisions/0006-a-damaged-log-is-recovered.md.
 
 The goal is the last index that a leader's log had at some instant after the restart. During recovery a replica accepts
 entries and snapshots, and acknowledges the entries that are durable. It does not vote, campaign or serve requests.
+
+The following proves that this is enough. Let R have acknowledged entry *e* of term *u*, which a quorum Q with R
+commits. Raft's proof needs only that R has *e* when it votes again. R has kept its term, so the leader L that sent the
+goal has a term *t* ≥ *u*.
+
+1. If *t* = *u*, L had *e* before R, and never truncates its log. The incarnation proves that L sent the goal after R's
+   restart, so the goal includes *e*.
+2. If *t* > *u*, a member of Q voted for L while it had *e*. If that was R, it voted before the damage, or after an
+   earlier recovery (by induction). L has therefore had *e* since its election.
 """
 
 from __future__ import annotations

@@ -13,6 +13,10 @@ A node's key is recorded under its hash, since the clusters of one CA have nodes
 
 An *owner* is a certificate's subject together with its issuer. A user's *mark* is a revocation counter: see `marks`.
 
+A certificate has its generation in the attribute `generationQualifier` of its subject; without one it is 0. It has the
+minimum from the time of its issue in `dnQualifier`. A rotation's new generation is recorded as `USER@CA.newest`, so
+that each later revocation exceeds it.
+
 Design:   docs/decisions/0065-the-authority-outlives-a-cluster.md.
 Evidence: tests/process/security/test_authority.py.
 """

@@ -12,6 +12,9 @@ checkpoint is therefore sent through the log, while calls continue.
 
 No rule here depends on the member's own code. `embed.deploying.deploys` proposes the commands.
 
+For step 2, a member shows results only after it has announced its code, and its next announcement says where it stopped
+executing. After a crash, the member is assumed to have reached the end of the journal.
+
 Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
 Evidence: tests/embed/test_deploys.py, tests/embed/test_pbft_deploys.py, tests/embed/test_faulty_member.py.
 """

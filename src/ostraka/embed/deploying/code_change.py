@@ -2,6 +2,10 @@
 
 The state comes from the active code. The next code replays the journal only if no such state can be expected, and
 the calls reach no edit (`classes.reach`), or the user permits it. If they reach changed values, their outcome decides.
+
+With PBFT, a crash can leave f or fewer members that can confirm the old state. Members with the new code then replay
+the journal. If they get exactly the states and replies of every such member that they can reach, they confirm their own
+result. Otherwise calls are refused until f + 1 members run the old code.
 """
 
 from __future__ import annotations

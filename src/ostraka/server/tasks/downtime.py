@@ -3,6 +3,16 @@
 While a leader runs, cluster time and these clocks advance together. So one reading serves for a whole run, and writes
 need none. The reading is repeated if the wall clock has moved against the node's own one, as after a suspend.
 
+There is no reading in a directory from before command version 17, or after a restore or `recover`. The boot's id
+differs for a reading of version 17, a copy on another machine, and a container with a shifted uptime, so the wall clock
+counts. macOS and Windows give no id to a boot. There the machine's name serves as the id, and a lower uptime shows a
+reboot. A higher one hides it, and less time counts.
+
+A wall clock that steps back within a boot looks like a clone, so the step is missing from the downtime, and the rules
+for a reboot apply. If the clock is behind after a reboot, as in 1970, the reading keeps the setback. A later step that
+undoes more than half of it is a correction, and counts nothing. Smaller steps count, since the clock may have been
+ahead.
+
 Design:   docs/decisions/0095-downtime-counts-for-a-directory.md.
 Evidence: tests/embed/test_downtime.py.
 """

@@ -11,6 +11,9 @@ A batch has one id, one record of locks in each group, and one outcome. It never
 each transaction that a group refuses. Those that have met a lock or a waiter form a batch that first waits for its
 turn: see `waiting_batches`. The others join the next batch, or take the general way.
 
+After three batches, not counting those that met a lock or a waiter, a write takes the general way. An interactive
+transaction tries only one batch. Before command version 16, the ledger gives no reasons for its refusals.
+
 Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0063-two-ways-to-commit.md.
 """
 

@@ -4,6 +4,11 @@ SQLite's locks are POSIX locks. A process loses all of them when it closes any d
 `shutil.copytree` does. The next process would take itself for the only one, and do the damage below. So the store
 repeats SQLite's two lasting locks with a kind that belongs to one opening.
 
+A system without open file description locks, such as FreeBSD, gets POSIX locks that each flush renews. That protects
+against a backup, which begins with a flush, unless the program reads the files at that moment. On any POSIX system, a
+program can still cancel the short locks of a running statement. That matters only if a backup opens the file within the
+same statement, and checksums then show any wrong read.
+
 Follows:  sqlite.org/walformat.html, "WAL Locks"; sqlite.org/fileformat2.html, "The Lock-Byte Page".
 Evidence: tests/storage/test_sqlite_locks.py.
 """

@@ -1,5 +1,8 @@
 """The ports for clients and metrics while a node has no data. They tell what it waits for, and take a `Consent`.
 
+A node reports why it waits at `GET /waiting`. An operator's command first sends `PUT /waiting`, which with
+`--require-users` needs root's certificate.
+
 Evidence: tests/server/joining/test_waiting.py.
 """
 

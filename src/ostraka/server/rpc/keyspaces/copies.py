@@ -6,6 +6,10 @@ that node has all data. Moves that only balance are ignored.
 
 Other nodes don't wait for missing copies, or one repair would take all nodes out of their load balancer.
 
+A newcomer also waits if another node gets the replica. With five members, the old ones repair a loss before the new one
+votes. It does not wait for a replica that it can't hold, or for a group if half of its replicas were removed, since
+that wait would never end.
+
 Evidence: tests/server/services/keyspaces/test_copies.py. Design: docs/decisions/0083.
 """
 

@@ -3,6 +3,10 @@
 Such a client has no other endpoints for a probe round. So if its connection fails a check, it opens more to the same
 address. The first one that passes the check replaces it. Until then, they carry no user's call.
 
+A sole server that pauses looks like a failed one, and each spare costs it a handshake. So the intervals between spares
+grow, and after a false alarm a client waits four times as long. While no server can serve, the client searches less and
+less often.
+
 Evidence: tests/client/connections/test_one_address.py. Reasons: docs/decisions/0077-one-address-is-enough.md.
 """
 

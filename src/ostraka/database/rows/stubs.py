@@ -3,6 +3,9 @@
 A compaction never removes the last change of an existing key, so a stub stays valid. It depends on nothing outside its
 table, so a snapshot copies it as it is.
 
+The table makes stubs when it commits, and completes them when it reads. Digests and hashes see full rows. A stub counts
+with the size of its full row, so limits and steps are the same on all replicas.
+
 Evidence: tests/database/rows/test_stubs.py; docs/decisions/0068-a-large-value-is-stored-once.md.
 """
 

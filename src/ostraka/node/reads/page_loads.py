@@ -6,9 +6,10 @@ its result never depends on the load, whatever has happened meanwhile.
 
 Each load also reads ahead by one page, so that the disk works while the event loop sends.
 
-The rule for prefetching counts the bytes that the process reads from the disk, so it can't tell a fast disk from a slow
-one. With a slow disk, the threads repay their cost even if few values are missing from the cache. With a fast one, such
-a list takes longer than without them. Where the system counts no disk reads, as under gVisor, nothing is prefetched.
+Prefetching costs CPU time if nearly all values are in the kernel's cache. So it runs without breaks only while the
+process reads at least 4 MB/s from the disk. This rule counts bytes, so it can't tell a fast disk from a slow one. With
+a slow disk, the threads repay their cost even if few values are missing from the cache. With a fast one, such a list
+takes longer than without them. Where the system counts no disk reads, as under gVisor, nothing is prefetched.
 
 Evidence: tests/server/services/kv/test_cold_lists.py. Design: docs/decisions/0036-long-work-is-done-in-steps.md.
 """

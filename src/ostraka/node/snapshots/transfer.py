@@ -8,6 +8,9 @@ The size of a chunk is bounded, and so is the time for which it blocks an event 
 request follows the link: see `Window`. A request is repeated only if no bytes arrive.
 
 If sources may lie, the snapshot's digest is certified: see `CertifiedPull`.
+
+A member reports its available disk space in its first request for a snapshot. The source refuses to send a snapshot
+that would not fit. Its estimate may be too high, so a refused member later tries with half of its free space.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ Evidence: tests/simulation/faults/test_sustained_faults.py. Reasons: docs/decisi
 A node whose delay lasts asks its peers whether they are much faster. It is degraded only if its groups have quorums of
 such peers. Their regular reports would not do: when all disks hang at once, each peer's last report still looks well.
 The safety of the data depends on none of this.
+
+A node reports its delay to others before it acts on that delay, and keeps reporting it for longer. So if all nodes have
+the same fault, none counts as degraded, even while the fault begins or ends. Each node tracks the quarantine of every
+other: a paused node can't report, and it would claim its leadership back before it has measured its pause.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ All of them call the member at `SOCKET`. The process that knows most about its s
 
 These locks only choose a process. The lock of `storage.disk` protects the data.
 
+A server opens the socket only after a worker has used the directory, so other directories contain only plain files.
+
 Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 """
 

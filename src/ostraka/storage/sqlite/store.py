@@ -3,6 +3,9 @@
 A commit only changes the tree in memory. A *save* encodes the changed nodes, and hands them to the writer's thread.
 Each flush is a save, and the store also saves by itself when many nodes have changed.
 
+Random keys cost more in a large store. In a small one, the keys of a save share the nodes of the tree. In a large one,
+each key reads another leaf, and each save writes most inner nodes again.
+
 Evidence: tests/storage/test_table.py, tests/storage/test_sqlite_store.py, tests/storage/test_sqlite_faults.py.
 """
 

@@ -3,6 +3,9 @@
 All gates have the order of a `FairQueue`, and refuse a call only at its own deadline. A long queue would begin each
 call just before its deadline, and finish none. So calls that would probably end too late let all others go first.
 
+Estimates change only the order of calls. So a wrong estimate costs time, but a call that could still wait is never
+refused because of it.
+
 Follows:  Kubernetes' API Priority and Fairness (KEP-1040): seats, and fair queues before them.
 Evidence: tests/server/rpc/test_admission.py, tests/simulation/workloads/test_overload.py.
 """

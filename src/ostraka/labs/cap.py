@@ -45,6 +45,7 @@ class RealCluster:
         self._answers: Final[dict[NodeId, dict[str, str]]] = defaultdict(dict)  # The last answers of each member.
         self._cut: set[Link] = set()
         self._has_cart = False
+        self._has_ended = False
         self._items = 0  # The number of items that the learner has added.
         self.nodes: Final = tuple(range(1, 1 + len(self._members.nodes)))
 
@@ -60,6 +61,7 @@ class RealCluster:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self._has_ended = True
         self._stack.__exit__(kind, error, at)
 
     def create_bucket(self, name: str, value_type: str) -> None:
@@ -122,6 +124,8 @@ class RealCluster:
         self._scenes.end_clip(self._recorder.clock())
 
     def _capture(self) -> None:
+        if self._has_ended:  # A violation is explained after the end. Its picture must not show the stopped members.
+            return
         down = self._down()
         actors = [Actor(f"n{node}", "down" if node in down else "", dict(self._answers[node])) for node in self.nodes]
         self._scenes.capture(self._recorder.clock(), actors, self._cut)

@@ -129,7 +129,7 @@ def test_transactions_a_commit_outlives_its_coordinator_and_is_executed_once():
     crashed, read, repeated = steps_with("transactions", "crashes before it can", "Carol reads", "executed only once")
     assert crashed.in_role("down") == [crashed.subject] == repeated.in_role("down")
     assert crashed.fact("decision")["ledger"].startswith("committed")
-    assert crashed.answers["Alice", "move 30 to Bob"] is None and len(crashed.in_role("locked")) == 2
+    assert crashed.answers["Alice", "move 30 to Bob"] == "connection lost" and len(crashed.in_role("locked")) == 2
     assert read.answers["Carol", "read both"] == "alice=20, bob=80"
     assert repeated.answers["Alice", "retry, same id"] == crashed.fact("decision")["ledger"]
     assert repeated.fact("balance") == {"group of alice": "20", "group of bob": "80"}

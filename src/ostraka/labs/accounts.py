@@ -213,7 +213,7 @@ class Accounts(Clients):
 
     def _run(self, transfer: Transfer, node: NodeId, asks: str, program: Program) -> None:
         """Run a program on a member's coordinator, step by step."""
-        number = self._world.trace.called(transfer.client, node, asks)
+        number = self._called(transfer.client, node, asks)
         self._commits.began(transfer.request, number)
         keyspace = self.keyspace(node)
         assert keyspace is not None, f"n{node} serves the keyspace"
@@ -225,12 +225,10 @@ class Accounts(Clients):
                 transfer.result = end.value
                 if transfer.transaction.start and not transfer.transaction.writes:
                     self._commits.has_read(number, transfer.transaction.start)
-                self._world.trace.answered(number, str(end.value))
+                self._answered(number, str(end.value))
             except OstrakaError as refusal:
                 transfer.error = refusal
-                self._world.trace.answered(
-                    number, type(refusal).__name__, False if isinstance(refusal, Conflict) else None
-                )
+                self._answered(number, type(refusal).__name__, False if isinstance(refusal, Conflict) else None)
             else:
                 keyspace.run(self._show_outcomes(node, work(keyspace.coordinator)), proceed)
                 return

@@ -11,6 +11,7 @@ from ostraka.checkers.history import Operation, Type
 from ostraka.checkers.linearizability import check
 from ostraka.database import commands
 from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.labs.picture.scenes import CONNECTION_LOST
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import MILLISECOND, Duration, NodeId
 from ostraka.model.machine import Outcome
@@ -53,6 +54,7 @@ class Clients:
         self.served: Final[dict[NodeId, int]] = {}
         self._world: Final = world
         self._calls: Final[list[Call]] = []
+        self._open: Final[dict[int, NodeId]] = {}  # The member of each unanswered call, by its id in the trace.
         self._positions = 0
         self._reads: Final[dict[NodeId, LeveledReads]] = {}
         self._revisions: Final[dict[str, int]] = defaultdict(int)  # The newest revision that each client has seen.
@@ -98,19 +100,29 @@ class Clients:
         self._positions += 1
         return self._positions
 
+    def _called(self, client: str, node: NodeId, asks: str) -> int:
+        """Add a call to the trace, and return its id."""
+        number = self._world.trace.called(client, node, asks)
+        self._open[number] = node
+        return number
+
+    def _answered(self, number: int, how: str, done: bool | None = True) -> None:
+        """Add the end of a call to the trace. `Answered` explains the arguments."""
+        del self._open[number]
+        self._world.trace.answered(number, how, done)
+
     def _send(self, call: Call, node: NodeId, asks: str, send: Callable[[Group, ReplyCallback], None]) -> None:
-        trace = self._world.trace
-        number = trace.called(call.client, node, asks)
+        number = self._called(call.client, node, asks)
 
         def answer(reply: Any, error: OstrakaError | None) -> None:
             call.error, call.answered = error, self._position()
             if error is not None:
-                trace.answered(number, type(error).__name__, False if isinstance(error, NotExecuted) else None)
+                self._answered(number, type(error).__name__, False if isinstance(error, NotExecuted) else None)
                 return
             self._revisions[call.client] = max(self._revisions[call.client], reply.revision)
             if call.is_read:
                 call.value = reply.kvs[0].value.decode() if reply.kvs else None
-            trace.answered(number, f"{call.key}={call.value or 'nothing'}" if call.is_read else "done")
+            self._answered(number, f"{call.key}={call.value or 'nothing'}" if call.is_read else "done")
 
         group = self._world.members[node].group
         assert group is not None, f"n{node} is down"
@@ -136,7 +148,10 @@ class Clients:
         return True
 
     def died(self, node: NodeId) -> None:
-        """Do nothing: a lab does not wait for the answer of a crashed member."""
+        """End the calls at a crashed member. Their outcome is unknown."""
+        for number, member in list(self._open.items()):
+            if member == node:
+                self._answered(number, CONNECTION_LOST, None)
 
     def applied(self, outcome: Outcome) -> None:
         """Do nothing."""

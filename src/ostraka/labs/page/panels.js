@@ -71,7 +71,8 @@ function drawReads({ state, first, now, clip }) {
   const cell = (client, level) => {
     const [id, call] = reads.findLast(([, each]) => each.client === client && each.asks.endsWith(level)) || [];
     if (!call) return html("div", "entry none");
-    const [tone, text, note] = !call.answer ? ["", "waits …", "no answer"] : !call.answer.ok ? ["no", "refused", "no value"]
+    const [tone, text, note] = !call.answer ? ["", "waits …", "no answer"]
+      : call.answer.name === "connection lost" ? ["no", "failed", `${call.member} crashed`] : !call.answer.ok ? ["no", "refused", "no value"]
       : stale.includes(`put ${call.answer.name}`) ? ["stale committed", call.answer.name, "stale"] : ["yes committed", call.answer.name, "newest"];
     return html("div", `entry ${tone} ${first.calls[id] === call && !clip.violated ? "earlier" : "fresh"}`, html("b", "", text), html("small", "", note));
   };

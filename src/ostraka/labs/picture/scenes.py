@@ -14,6 +14,8 @@ from ostraka.simulation.trace import Answered, Called, Link
 Subject = Literal["election", "logs", "reads", "sides", "accounts", "lock", "own raft"]
 """The kind of picture. page/panels.js draws each one."""
 
+CONNECTION_LOST: Final = "connection lost"  # A call ends with this if its member crashes.
+
 
 class Tally(Struct, frozen=True):
     """A quorum that fills."""

@@ -95,9 +95,9 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
     cluster.until(lambda: again.is_over and not any(map(accounts.is_locked, ACCOUNTS)))
     yield cluster.explain(
         "Alice got no answer, so she does not know if the transfer was executed. She repeats the request with the same "
-        "request id at another member. The groups refuse it, since the balances have changed. The ledger remembers "
-        "this id, and returns the first outcome. So the transfer is executed only once.",
-        look_at="the answer to Alice, and the balances: they have not changed again.",
+        f"request id at n{reader}. The locked groups refuse it, and n{reader} completes the first transfer with "
+        "`Resolve`. The ledger remembers the id, and returns the first outcome. So the transfer is executed only once.",
+        look_at="the balances: from 50 to 20, and from 50 to 80. That is one transfer of 30.",
         function=Ledger,
         paper="docs/internals/protocols/transactions.md",
         node=reader,

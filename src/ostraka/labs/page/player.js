@@ -135,7 +135,8 @@ function showTrace() {  // The simulator's viewer, at the present step.
 
 // The URL names the shown step: #two-votes/2, or #/5 in the lesson. #/6/4/wait,heal is step 6, with two actions after step 4.
 // A frame starts at its first URL again after a reload or Back, so it also keeps the current one in the tab's storage.
-const storageKey = `lab ${lab.name} ${frameElement?.src.split("#")[1]}`;
+const frameNumber = frameElement && [...parent.document.querySelectorAll("iframe")].indexOf(frameElement);  // A lesson may have a lab twice.
+const storageKey = `lab ${lab.name} ${frameElement?.src.split("#")[1]} ${frameNumber}`;
 function frameStorage() {
   try {
     return frameElement && sessionStorage;

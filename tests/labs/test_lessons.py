@@ -50,7 +50,8 @@ def test_the_lessons_name_each_exercise_at_its_lab():
 def try_it(lab, step, *actions):
     """Follow an instruction of a lesson. Returns the roles and terms after each action, and the learner's answers."""
     clicks = ", ".join(f"*{BUTTONS.get(each, each)}*" for each in actions)
-    assert f"In `ostraka lab {lab} --view`, go to step {step}, and click {clicks}." in PROSE
+    before, found, _ = PROSE.partition(f'(labs.md "step {step}").** At step {step} of *Lesson*, click {clicks}.')
+    assert found and re.findall(r"`ostraka lab (\w+)", before)[-1] == lab
     states, members, calls = [], {}, {}
     with closing(LabRun(labs.load(lab))) as run:
         run.follow(step)

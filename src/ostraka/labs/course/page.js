@@ -1,10 +1,24 @@
-// Fits the frames of the labs to their pages, and shows the grader's output as it grows.
+// Fits the frames of the labs to their pages, lets the lessons' links control them, and shows the grader's output as it grows.
 const POLL_INTERVAL = 500;  // Milliseconds.
 
 // A frame reports its height only once. So this script stands in the head, before each frame.
 addEventListener("message", ({ source, data }) => {
   for (const frame of document.querySelectorAll(".lab iframe"))
     if (frame.contentWindow === source) frame.style.height = `${data.labHeight + 2}px`;
+});
+
+// A link such as [Try it](labs.md "step 6") or [Break it](labs.md "exercise two-votes") controls the nearest lab.
+addEventListener("click", event => {
+  const link = event.target.closest('a[href$="/labs.md"][title]');
+  if (!link) return;
+  event.preventDefault();
+  const { top } = link.getBoundingClientRect(), [kind, name] = link.title.split(" ");
+  const distance = box => Math.max(box.top - top, top - box.bottom);
+  const [frame] = [...document.querySelectorAll(".lab iframe")].sort((a, b) => distance(a.getBoundingClientRect()) - distance(b.getBoundingClientRect()));
+  const show = () => frame.contentWindow.readUrl?.(kind === "step" ? `#/${name}` : `#${name}/1`);
+  if (frame.contentWindow.readUrl) show(); else frame.addEventListener("load", show, { once: true });
+  frame.scrollIntoView();
+  frame.focus({ preventScroll: true });
 });
 
 async function grade(box) {

@@ -27,6 +27,7 @@ CHOSEN = "[...$('steps').children].find(step => step.ariaPressed === 'true').tex
 ACTIONS = "[...$('steps').children].map(step => step.textContent).filter(isNaN)"
 DOWN = "[...document.querySelectorAll('#stage .member.down .name')].map(name => name.textContent)"
 STATE = "shownClip.states.at(-1)"
+TEXT = "$('text').textContent"
 
 
 @contextmanager
@@ -60,10 +61,20 @@ class Reader:
         self.browser.call("Page.setBypassCSP", enabled=True)  # For `eval`.
         self.browser.evaluate("sessionStorage.clear()")
         self.browser.open(self._url + lesson, ["Questions"])
-        self._frame = f"""document.querySelector('iframe[src$="/{lab}/#/1"]')"""
+        self.turn_to(lab)
+        self.see(f"showStep({step - 1})")
+
+    def turn_to(self, lab, number=0):
+        """Scroll to a lab. `number` counts the frames of this lab in the lesson."""
+        self._frame = f"""document.querySelectorAll('iframe[src*="/{lab}/#"]')[{number}]"""
         assert self.browser.evaluate(f"fetch({self._frame}.src).then(answer => answer.ok)")  # The first one runs it.
         self.await_lab()
-        self.see(f"showStep({step - 1})")
+
+    def leave(self, script):
+        """Run a script that loads a page."""
+        self.browser.evaluate(f"window.isOld = true, {script}")
+        is_loaded = "!window.isOld && document.readyState === 'complete'"
+        until(lambda: self.browser.evaluate(is_loaded), "the page has loaded")
 
     def await_lab(self):
         script = f"{self._frame}.scrollIntoView(), {self._frame}.style.height"
@@ -119,7 +130,8 @@ def reader(browser, course):
     return Reader(browser, course)
 
 
-def test_cap_continues_from_the_state_on_the_screen_until_all_members_are_down(reader, monkeypatch):
+def test_cap_continues_from_the_state_on_the_screen_until_all_members_are_down(reader, course, monkeypatch):
+    monkeypatch.setattr(course, "_lab_pages", {})  # The page of this test has no exercise.
     first_leaders, create_bucket = [1, 3], cap.RealCluster.create_bucket
 
     def create_under_another_leader(cluster, *arguments):
@@ -135,8 +147,9 @@ def test_cap_continues_from_the_state_on_the_screen_until_all_members_are_down(r
     reader.act(f"read at {alone}")
     assert reader.see(f"{STATE}.cut") == cut and reader.see(f"{STATE}.actors.{alone}.facts.stock") == "refused"
     assert reader.see("steps[1].explained.text").startswith(text)
+    assert reader.see(TEXT).endswith(f"{alone} has answered stock: NotExecuted and cart: nothing.")
     reader.act("crash n1", "crash n2", "crash n3")
-    assert reader.see(DOWN) == ["n1", "n2", "n3"]
+    assert reader.see(DOWN) == ["n1", "n2", "n3"] and reader.see(TEXT).endswith("No member is running.")
 
 
 @pytest.mark.parametrize(
@@ -196,21 +209,96 @@ def test_a_double_click_takes_one_action(reader, first, second):
 
 
 def test_reload_and_back_keep_the_step_and_the_actions(reader):
-    def leave(script):
-        reader.browser.evaluate(f"window.isOld = true, {script}")
-        until(lambda: reader.browser.evaluate("!window.isOld && document.readyState === 'complete'"), "it has loaded")
-
     reader.open(ELECTION, "election", step=6)
     reader.act("crash n3", "write at n1")
     reader.click(reader.point_at("#back"))
     for scripts in (["location.reload()"], ["document.querySelector('nav a:last-child').click()", "history.back()"]):
         for script in scripts:
-            leave(script)
+            reader.leave(script)
         reader.await_lab()
         reader.wait_for(f"[{CHOSEN}, ...{ACTIONS}]", ["crash n3", "crash n3", "write at n1"])
         assert reader.see("position") == 6 and reader.see(DOWN) == ["n3"]
 
     reader.browser.open(reader.see("location.href"), ["Your action: crash n3", "write at n1"])
+
+
+def test_two_frames_of_one_lab_keep_their_own_actions(reader):
+    reader.open(ELECTION, "election", step=6)
+    reader.act("crash n3")
+    reader.turn_to("election", 1)
+    reader.see("showRun('', 1)")
+    reader.leave("location.reload()")
+    for number, chosen in enumerate(["crash n3", "2"]):
+        reader.turn_to("election", number)
+        reader.wait_for(f"!request && {CHOSEN}", chosen)
+
+
+EXPERIMENTS = {
+    ELECTION: [
+        ("election", 0, "#two-votes/1"),
+        ("election", 0, "#/6"),
+        ("safety", 0, "#blind-vote/1"),
+        ("election", 1, "#/6"),
+        ("safety", 1, "#no-fencing/1"),
+    ],
+    CONSENSUS: [
+        ("replication", 0, "#one-copy/1"),
+        ("replication", 0, "#/4"),
+        ("safety", 0, "#count-copies/1"),
+        ("paxos", 0, "#equal-ballots/1"),
+        ("byzantine", 0, "#small-quorum/1"),
+    ],
+    CONSISTENCY: [("consistency", 0, "#stale-read/1"), ("consistency", 0, "#/1"), ("consistency", 0, "#/1")],
+    CAP: [("cap", 0, "#last-writer-wins/1")],
+    TRANSACTIONS: [("transactions", 1, "#write-skew/1")],
+}
+"""For each link in a lesson: its lab, the number of that lab's frame, and the state to which it leads."""
+
+
+@pytest.mark.parametrize("lesson", EXPERIMENTS)
+def test_try_it_and_break_it_put_their_lab_into_the_state_of_their_text(reader, lesson):
+    reader.open(lesson, EXPERIMENTS[lesson][0][0])  # The later labs have not loaded yet.
+    links = "document.querySelectorAll('strong > a[title]')"
+    assert reader.browser.evaluate(f"{links}.length") == len(EXPERIMENTS[lesson])
+    for link, (lab, number, state) in enumerate(EXPERIMENTS[lesson]):
+        reader.browser.evaluate(f"{links}[{link}].click()")
+        reader.turn_to(lab, number)
+        reader.wait_for("location.hash", state)
+        reader.see("showStep(steps.length - 1)")
+        reader.browser.evaluate(f"scrollTo(0, 0), {links}[{link}].click()")
+        assert reader.see("location.hash") == state and 0 < reader.rectangle("#text")["top"] < LAPTOP["height"]
+
+
+@pytest.mark.parametrize("lesson", EXPERIMENTS)
+def test_the_last_picture_of_an_exercise_shows_the_running_cluster(reader, lesson):
+    reader.open(lesson, EXPERIMENTS[lesson][0][0])
+    for lab, number, state in EXPERIMENTS[lesson]:
+        if exercise := state[1:].partition("/")[0]:
+            reader.turn_to(lab, number)
+            reader.see(f"showRun('{exercise}'), showStep(steps.length - 1)")
+            assert "Check failed" in reader.see("$('panel').innerText")
+            assert reader.see("document.querySelectorAll('#panel :is(.card, .entry)').length"), exercise
+            assert reader.see(f"Object.values({STATE}.actors).some(isUp)"), exercise
+
+
+def test_a_call_ends_when_its_member_crashes(reader):
+    reader.open(CONSISTENCY, "consistency")
+    reader.act("read at n2", "crash n2")
+    assert reader.see(TEXT).endswith("n2 has crashed before it answered get x, linearizable.")
+    assert "waits" not in reader.see("$('picture').textContent") and "crashed" in reader.see("$('panel').innerText")
+
+    reader.open(TRANSACTIONS, "transactions")
+    reader.act("disconnect n1", "read at n1", "crash n1")
+    assert reader.see(TEXT).endswith("n1 has crashed before it answered read both.")
+    assert "waits" not in reader.see("$('picture').textContent")
+
+
+def test_the_last_step_of_the_transfer_tells_the_changes_that_its_panel_marks(reader):
+    reader.open(TRANSACTIONS, "transactions", step=5)
+    changes = re.findall(r"^balance (\d+) → (\d+)", reader.see("$('panel').innerText"), re.MULTILINE)
+    assert len(changes) == 2 and all(
+        f"from {old} to {new}" in reader.see("$('look').innerText") for old, new in changes
+    )
 
 
 def test_the_focus_stays_where_the_keyboard_has_put_it(reader):

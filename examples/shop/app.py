@@ -13,7 +13,7 @@ from fastapi.responses import JSONResponse
 from pydantic import AwareDatetime, NonNegativeInt, PositiveInt
 
 from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction, at_least, before
-from ostraka.errors import AlreadyExists, KeyNotFound, OstrakaError, Refused, Undone
+from ostraka.errors import AlreadyExists, KeyNotFound, OstrakaError, Undone
 from ostraka.recipes import AsyncElection, AsyncItem, AsyncQueue, Impossible, Saga, Step
 
 TTL = 3  # Seconds after the death of a replica until the others continue its work.
@@ -181,12 +181,8 @@ async def webhook(answer: BankAnswer) -> None:
     """The bank repeats its answer after the status 503. After 404 or 409, it takes that answer back."""
     try:
         await checkout.signal(client, str(answer.order), "approval", answer.approved)
-    except KeyNotFound as error:
+    except KeyNotFound as error:  # Undone and AlreadyExists get the status 409, as in all requests.
         raise HTTPException(404, str(error)) from None
-    except Refused as error:
-        if type(error) is not Refused:  # Such as PermissionDenied, which says nothing about the order.
-            raise
-        raise HTTPException(409, str(error)) from None  # The order has another answer.
 
 
 @app.get("/orders")

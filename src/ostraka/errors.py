@@ -148,7 +148,10 @@ class LeaseExists(Refused):
 
 
 class AlreadyExists(Refused):
-    """A collection has a row with this key, or with these values in a unique index."""
+    """A collection has a row with this key, or with these values in a unique index.
+
+    For a saga's event: the run has another value for it, or is done.
+    """
 
 
 class PermissionDenied(Refused):

@@ -133,7 +133,7 @@ def test_a_step_of_a_saga_is_one_request():
     assert requests[1] == requests[2], "the first run also registers a session"
 
 
-@pytest.mark.parametrize("timeout", [600, 86_400, None], ids=["in the worker's memory", "beyond it", "no timeout"])
+@pytest.mark.parametrize("timeout", [600, 864_000, None], ids=["in the worker's memory", "beyond it", "no timeout"])
 def test_waiting_runs_cause_no_request_and_a_signal_wakes_one_at_once(timeout, monkeypatch):
     monkeypatch.setattr(saga_worker, "MAX_PAUSE", 2.0)
     saga, shipped = recipes.Saga("order", ttl=1), []

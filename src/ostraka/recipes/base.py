@@ -52,10 +52,18 @@ class Cancellation(threading.Event):
 
 
 def time_after(seconds: float) -> int:
-    """The time after a delay, in nanoseconds since 1970. Raises ValueError."""
-    if not 0 <= seconds <= MAX_DELAY:
-        raise ValueError(f"a delay is from 0 to {MAX_DELAY:,} seconds, not {seconds!r}")
-    return time.time_ns() + round(seconds * SECOND)
+    """The time after a delay, in nanoseconds since 1970. Raises TypeError, ValueError."""
+    return time.time_ns() + round(checked_delay(seconds) * SECOND)
+
+
+def checked_delay(seconds: float, name: str = "a delay") -> float:
+    """Return the seconds of a delay. Raises TypeError, ValueError."""
+    try:
+        if 0 <= seconds <= MAX_DELAY:
+            return seconds
+    except TypeError:
+        raise TypeError(f"{name} is a number of seconds or a timedelta, not {seconds!r}") from None
+    raise ValueError(f"{name} is from 0 to {MAX_DELAY:,} seconds, not {seconds!r}")
 
 
 def seconds_until(moment: int) -> float:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_type_hints
 from ostraka.client import AsyncTransaction, Delete, Put, Transaction
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.model.ids import SECOND
-from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, require_ordinary, seconds_until, time_after
+from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, checked_delay, require_ordinary, seconds_until
 from ostraka.recipes.saga_records import RUNNING, Progress, checked_event_name
 
 if TYPE_CHECKING:
@@ -71,8 +71,7 @@ class Step(Generic[Data]):
 
     def sleep_after(self, seconds: Seconds) -> None:
         """Let the run sleep when this step is completed. The time is saved, and no process is needed until then."""
-        seconds = in_seconds(seconds)
-        time_after(seconds)  # Raises ValueError.
+        seconds = checked_delay(in_seconds(seconds))
         if self._awaited:
             raise ValueError(_ONE_WAIT)
         self._sleep = seconds
@@ -83,8 +82,8 @@ class Step(Generic[Data]):
         The event may have come before. Later steps find its value in `events`.
         `timeout`: seconds after which this step has failed, so that the run is undone; None: no limit.
         """
-        event, seconds = checked_event_name(event), in_seconds(timeout)
-        time_after(seconds or 0)  # Raises ValueError.
+        event = checked_event_name(event)
+        seconds = None if timeout is None else checked_delay(in_seconds(timeout), "timeout")
         if self._is_undo:
             raise ValueError("an undo can't wait for an event, since a run that is being undone accepts none")
         if self._sleep or self._awaited not in ("", event):
@@ -122,8 +121,8 @@ class StepLimits:
 
     def __post_init__(self) -> None:
         for name in ("retry_delay", "max_retry_delay", "retry_for", "timeout"):
-            if (seconds := getattr(self, name)) is not None and not 0 <= seconds <= MAX_DELAY:
-                raise ValueError(f"{name} must be from 0 to {MAX_DELAY:,} seconds, not {seconds!r}")
+            if (seconds := getattr(self, name)) is not None:
+                checked_delay(seconds, name)
         if self.timeout == 0 or (self.attempts is not None and self.attempts < 1):
             raise ValueError("the attempts and the timeout of a step must be greater than 0")
 

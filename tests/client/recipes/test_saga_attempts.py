@@ -18,7 +18,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
 from ostraka.errors import ConfigurationError, KeyNotFound, Refused, Undone
-from ostraka.recipes import Impossible, Queue, Saga, saga_worker, user_calls
+from ostraka.recipes import Impossible, Queue, Saga, user_calls
 from tests.client.workers import clock as clock
 from tests.client.workers import member as member
 from tests.client.workers import short_pauses as short_pauses
@@ -178,7 +178,7 @@ def test_long_pauses_are_saved_and_end_with_their_time_limit(endpoint, clock):
             saga.resume(client)
         assert times == [0, 0, 40, 100, 160, 200] and saga.status(client, "1").state == "undone"
     for wrong in ({"attempts": 0}, {"timeout": 0}, {"retry_for": -1}, {"retry_delay": float("nan")}):
-        with pytest.raises(ValueError, match="must be"):
+        with pytest.raises(ValueError, match=r"must be greater|is from 0"):
             saga.step(**wrong)
 
 
@@ -313,34 +313,6 @@ def test_finished_runs_expire_with_few_leases(endpoint):
         assert all(finished) and len(set(finished)) < 12 and not sleeping
         lease = client.call("/etcdserverpb.Lease/LeaseTimeToLive", etcd.LeaseTimeToLiveRequest(ID=finished[0]))
         assert lease.grantedTTL == 86_400
-
-
-async def test_a_worker_keeps_only_the_runs_that_are_due_soon(member, clock, monkeypatch):
-    async def resume(run_id):
-        return await saga._resume(client, run_id)
-
-    saga = saga_of(lambda step: step.sleep_after(step.data))
-    monkeypatch.setattr(saga_worker, "MAX_PAUSE", 0.01)
-    async with AsyncClient(member) as client:
-        worker = saga_worker.SagaWorker(client, "sagas/trip/", resume, 4)
-
-        async def count(state):
-            return len(await saga.runs(client, state))
-
-        async def has(state, number):
-            return await count(state) == number
-
-        async def check():
-            for seconds in (60, 86_400, 2 * 86_400):
-                await saga.start(client, str(seconds), seconds)
-            await until(lambda: has("sleeping", 3))
-            await until(lambda: [*worker.pairs] == [*worker._tasks] == [b"sagas/trip/60"])
-            clock.seconds += 86_400
-            await until(lambda: has("done", 2))
-            await saga.cancel(client, str(2 * 86_400))
-            await until(lambda: has("undone", 1))
-
-        await wait_for_any(worker.work(), check())
 
 
 @pytest.mark.parametrize("seconds", ["60", timedelta(0), [60], 0, -1.5, float("nan")])

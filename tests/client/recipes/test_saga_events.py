@@ -13,50 +13,15 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
-from ostraka.errors import ConfigurationError, KeyNotFound, Refused, TooLarge, Undone
+from ostraka.errors import AlreadyExists, ConfigurationError, KeyNotFound, TooLarge, Undone
 from ostraka.recipes import Saga, Step, saga_worker
 from tests.client.conftest import IS_SHARDED
 from tests.client.workers import clock as clock
 from tests.client.workers import member as member
 
 from .recipe_steps import keys, saga_of, until
-
-HOUR = 3600
-
-
-class Shop:
-    """A saga that waits for a payment. The run's data is the timeout."""
-
-    def __init__(self):
-        self.saga = Saga("trip", attempts=1)
-        self.shipped, self.refunded = [], []
-        self.during_payment = lambda: asyncio.sleep(0)
-        self.saga.step(self.pay).undo(self.refund)
-        self.saga.step(self.ship).undo(self.shipped.remove)
-
-    async def pay(self, step):
-        await self.during_payment()
-        step.wait_after("payment", timeout=step.data)
-        return "charge"
-
-    async def refund(self, step):
-        self.refunded.append((step.result, step.events))
-
-    async def ship(self, step):
-        self.shipped.append(step.events["payment"])
-
-    async def begin_wait(self, client, timeout=HOUR, run_id="1"):
-        await self.saga.start(client, run_id, timeout)
-        await self.saga.resume(client)
-
-    async def state_after_work(self, client):
-        await self.saga.resume(client)
-        return (await self.saga.status(client, "1")).state
-
-
-@pytest.fixture
-def shop():
-    return Shop()
+from .waiting_shop import HOUR, Shop
+from .waiting_shop import shop as shop
 
 
 @pytest.mark.parametrize("timeout", [HOUR, None])
@@ -113,10 +78,10 @@ async def test_a_repeated_event_counts_once_even_after_the_run(endpoint, shop):
         for _ in ("waiting", "done"):
             await shop.saga.signal(client, "1", "payment", {"cents": 5, "card": 1})
             await shop.saga.signal(client, "1", "payment", {"card": 1, "cents": 5})
-            with pytest.raises(Refused, match="another value"):
+            with pytest.raises(AlreadyExists, match="another value"):
                 await shop.saga.signal(client, "1", "payment", {"cents": 6, "card": 1})
             await shop.saga.resume(client)
-        with pytest.raises(Refused, match="already done"):
+        with pytest.raises(AlreadyExists, match="already done"):
             await shop.saga.signal(client, "1", "tip")
     assert shop.shipped == [{"cents": 5, "card": 1}]
 
@@ -242,44 +207,6 @@ async def test_an_event_wakes_its_run_without_polling(member, shop, monkeypatch,
     assert shop.shipped == [5]
 
 
-async def test_an_event_wakes_its_run_while_the_worker_reads_all_runs_again(member, shop, clock, monkeypatch):
-    async def read_after_event():
-        await shop.saga.signal(client, "1", "payment", 5)
-        return await read()
-
-    async def check():
-        await asyncio.sleep(pause / 2)
-        await shop.begin_wait(client, 1000)  # So this run's pause ends half a pause after the worker's.
-        await asyncio.sleep(1)
-        worker._read = read_after_event
-        clock.seconds += 990  # The omitted run is due soon.
-        await asyncio.sleep(pause / 2)
-        assert shop.shipped == [5]
-
-    monkeypatch.setattr(saga_worker, "MAX_PAUSE", pause := 10)
-    async with AsyncClient(member) as client:
-        await shop.begin_wait(client, saga_worker.HORIZON + 1, "omitted")
-        worker = saga_worker.SagaWorker(client, "sagas/trip/", lambda run_id: shop.saga._resume(client, run_id), 4)
-        read = worker._read
-        await wait_for_any(worker.work(), check())
-
-
-async def test_waiting_runs_cause_no_requests_and_distant_ones_no_tasks(member, shop, monkeypatch):
-    async def check():
-        await asyncio.sleep(1)
-        client._calls.unary = lambda *arguments, **options: requests.append(arguments)
-        await asyncio.sleep(3 * saga_worker.MAX_PAUSE)
-        assert requests == [] and [*worker._tasks] == [b"sagas/trip/600"]
-
-    monkeypatch.setattr(saga_worker, "MAX_PAUSE", 1)
-    async with AsyncClient(member) as client:
-        for timeout in (600, HOUR, None):
-            await shop.begin_wait(client, timeout, str(timeout))
-        worker = saga_worker.SagaWorker(client, "sagas/trip/", lambda run_id: shop.saga._resume(client, run_id), 4)
-        requests = []
-        await wait_for_any(worker.work(), check())
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_the_largest_event_leaves_space_to_undo_its_run(member, shop, clock, in_transaction):
@@ -369,7 +296,7 @@ async def test_a_program_that_lacks_the_class_of_an_event_fails_no_step(member, 
     [
         (lambda step: step.wait_after(""), "name of an event"),
         (lambda step: step.wait_after(60), "name of an event"),
-        (lambda step: step.wait_after("a", timeout=-1), "a delay is"),
+        (lambda step: step.wait_after("a", timeout=-1), "timeout is from 0"),
         (lambda step: (step.wait_after("a"), step.wait_after("b")), "a step of its own"),
         (lambda step: (step.wait_after("a"), step.sleep_after(1)), "a step of its own"),
         (lambda step: (step.sleep_after(1), step.wait_after("a")), "a step of its own"),
@@ -379,6 +306,19 @@ async def test_a_program_that_lacks_the_class_of_an_event_fails_no_step(member, 
 def test_a_wait_that_would_be_skipped_is_refused(act, text):
     with pytest.raises(ValueError, match=text):
         act(Step("id", None, {}, None, 1))
+
+
+@pytest.mark.parametrize("seconds", ["5", "", [5], b"5"])
+def test_a_time_that_is_no_number_is_named(seconds):
+    step = Step("id", None, {}, None, 1)
+    for act in (
+        lambda: step.sleep_after(seconds),
+        lambda: step.wait_after("a", timeout=seconds),
+        lambda: Saga("trip").step(timeout=seconds),
+        lambda: Saga("trip").step(retry_delay=seconds),
+    ):
+        with pytest.raises(TypeError, match="a number of seconds or a timedelta, not"):
+            act()
 
 
 def test_the_command_shows_the_wait_and_sends_the_event(member, shop, capsys):

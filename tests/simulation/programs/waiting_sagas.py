@@ -14,7 +14,7 @@ from ostraka.client import AsyncClient
 from ostraka.client.kv import TXN
 from ostraka.client.locks import wait_for_any
 from ostraka.database import commands
-from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, Undone
+from ostraka.errors import AlreadyExists, OstrakaError, OutcomeUnknown, Refused, Undone
 from ostraka.model.ids import SECOND
 from ostraka.recipes import Impossible, Saga
 from ostraka.recipes.saga_records import DONE, UNDONE, decode, events_of
@@ -124,9 +124,7 @@ class Signalling(Committing):
             order.rejected.add(value)
             order.reported.add(UNDONE)
             self.world.counts["an event after the run was given up"] += 1
-        except Refused as error:
-            if type(error) is not Refused:  # Such as KeyNotFound, before the start. The call is repeated.
-                raise
+        except AlreadyExists:  # After other errors, such as KeyNotFound before the start, the call is repeated.
             order.rejected.add(value)
             self.world.counts["an event with another value"] += 1
 

@@ -175,14 +175,14 @@ def test_the_output_is_exact_and_safe_for_a_terminal(client, run):
 @pytest.mark.parametrize("words", ["orders", "orders --where customer=ann"])
 def test_all_rows_are_of_one_revision(orders, select, words, monkeypatch):
     orders.put_many([Order(number) for number in range(8)])
-    without_corrections = command.without_corrections
+    row_as_json = command.row_as_json
 
     def change_a_later_row(row):
         orders.delete(7)
         orders.put(Order(6, "bob"))
-        return without_corrections(row)
+        return row_as_json(row)
 
-    monkeypatch.setattr(command, "without_corrections", change_a_later_row)
+    monkeypatch.setattr(command, "row_as_json", change_a_later_row)
     assert select("customer", *words.split()) == ["ann"] * 8
 
 

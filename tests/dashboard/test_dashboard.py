@@ -32,6 +32,7 @@ from ostraka.recipes.saga_records import NEVER, Progress
 from ostraka.server.basics.records import Records, Report
 from ostraka.transport.http2.server import Router
 from tests.dashboard.browser import Browser
+from tests.dashboard.visits import Users
 from tests.process.conftest import COMMAND, STEADY
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
@@ -321,36 +322,6 @@ def test_a_changed_key_keeps_its_lease(base: str, browser: Browser) -> None:
         browser.evaluate("[...document.querySelectorAll('button')].find(each => each.textContent === 'Save').click()")
         until(lambda: client.get("leased").value == b"new", "the key is changed")
         assert client.get("leased").lease == lease.id
-
-
-class Users:
-    """Users of the cluster: `root`, and `ada`, who may only read. They are enabled until the end of the context.
-
-    This loses the lock of `base`, because its client has no login. So the test with users is the last one.
-    """
-
-    def __init__(self, base: str) -> None:
-        self._base = base
-
-    def __enter__(self) -> Users:
-        for user, role in (("root", "root"), ("ada", "reader")):
-            self.call("auth/user/add", name=user, password="x")
-            self.call("auth/role/add", name=role)
-            self.call("auth/user/grant", user=user, role=role)
-        self.call("auth/role/grant", name="reader", perm={"permType": "READ", "key": "AA==", "range_end": "AA=="})
-        self.call("auth/enable")
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.call("auth/disable", self.token("root"))
-
-    def token(self, user: str) -> str:
-        return self.call("auth/authenticate", name=user, password="x")["token"]
-
-    def call(self, path: str, token: str = "", **body: object) -> Any:
-        url, headers = f"{self._base[:-3]}v3/{path}", {"authorization": token} if token else {}
-        with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers), timeout=30) as got:
-            return json.load(got)
 
 
 @pytest.mark.slow

@@ -6,7 +6,6 @@ import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from urllib.parse import quote
 
 import pytest
 
@@ -14,6 +13,7 @@ from ostraka.client import Client, Put
 from ostraka.harness.proxies import Proxied
 from ostraka.recipes import DoubleBarrier, Lock, Queue, ReadWriteLock, Semaphore
 from tests.dashboard.browser import Browser
+from tests.dashboard.visits import go, texts_of
 from tests.process.conftest import STEADY
 from tests.process.recorder import put_until_acknowledged, until
 from tests.timeouts import WHILE_STARTING
@@ -45,19 +45,6 @@ def page(cluster: Proxied, browser: Browser) -> Browser:
     browser.open(f"{cluster.nodes[0].client_url}/ui/", ["leads"])
     until(lambda: browser.evaluate("events !== undefined"), "the page listens")  # The text may appear before that.
     return browser
-
-
-def go(page: Browser, view: str, name: str, *texts: str) -> str:
-    """Follow a link to another view, and return its text once it contains these texts."""
-    target = f"#/{view}/{quote(name, safe='')}"
-    # Before the event, the previous view may still be drawn under the new URL, and it may have the same texts.
-    page.evaluate(f"new Promise(done => (onhashchange = () => done(), location.hash = {target!r}))")
-    until(lambda: page.evaluate("!isLoading"), "the view appears")
-    return page.wait_for(*texts)
-
-
-def texts_of(page: Browser, selector: str) -> list[str]:
-    return page.evaluate(f"[...document.querySelectorAll({selector!r})].map(each => each.innerText)")
 
 
 def edit(page: Browser, text: str) -> None:

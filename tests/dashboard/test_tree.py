@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import ssl
 from itertools import repeat
+from typing import Any
 
 import pytest
 
 from ostraka.api import etcd
-from ostraka.dashboard import tree
-from ostraka.dashboard.application import Dashboard
-from ostraka.dashboard.tree import Level, LevelRequest, Refused, Tree
+from ostraka.dashboard import rows, tree
+from ostraka.dashboard.application import Dashboard, Reader
+from ostraka.dashboard.tree import LeasedRequest, Level, LevelRequest, Refused, Tree
 from tests.server.scripted import World
 from tests.server.users import READ, enable, grant, log_in
 
@@ -27,9 +28,13 @@ def world() -> World:
 
 
 def level(world: World, prefix: bytes = b"", start: bytes = b"", token: str = "") -> Level:
-    async def ask() -> Level:
+    return read(world, Tree.level, LevelRequest(prefix, start), token)
+
+
+def read(world: World, reader: Reader, request: object, token: str = "") -> Any:
+    async def ask() -> Any:
         reading = Tree(world.member, world.router, token)
-        asked = asyncio.ensure_future(reading.level(LevelRequest(prefix, start)))
+        asked = asyncio.ensure_future(reader(reading, request))
         while not asked.done():
             world.settle()
             await asyncio.sleep(0)
@@ -68,6 +73,32 @@ def test_a_long_level_has_pages(world: World, monkeypatch: pytest.MonkeyPatch) -
     first = level(world)
     assert first.entries == [b"/app/", b"/secret/", b"b"] and first.next
     assert level(world, start=first.next).entries == [b"top"]
+
+
+def test_the_pages_of_leased_keys_have_each_one_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tree, "LEASED_SLICE", 2)
+    monkeypatch.setattr(tree, "MAX_LEASED", 3)
+    expected = []
+    for lease in (1, 2**63 - 1, -(2**63), -1):
+        world.decided("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=lease, TTL=60))
+        for key in (b"%d/%d" % (lease, number) for number in range(3)):
+            world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=key, lease=lease))
+            expected.append((f"{lease:x}", key))
+    pages = [read(world, Tree.leased, LeasedRequest())]
+    while pages[-1].more:
+        pages.append(read(world, Tree.leased, LeasedRequest(pages[-1].keys[-1])))
+    assert len(pages) > 2 and [pair for page in pages for pair in page.keys] == expected
+
+
+def test_the_search_for_collections_goes_on_where_it_ended(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rows, "SEARCH_KEYS", 2)
+    monkeypatch.setattr(rows, "MAX_SEARCH_READS", 2)
+    for key in (b"/app/@schema", b"c/@row/1", b"c/@row/2", b"c/@row/3/@schema", b"c/@schema", b"z/@schema"):
+        world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=key))
+    pages = [read(world, rows.list_collections, rows.CollectionsRequest())]
+    while pages[-1].next:
+        pages.append(read(world, rows.list_collections, rows.CollectionsRequest(pages[-1].next)))
+    assert len(pages) > 2 and [name for page in pages for name in page.names] == [b"/app", b"c", b"z"]
 
 
 @pytest.mark.parametrize(("event", "status"), [("http.request", 413), ("http.disconnect", 400)])

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from starlette.applications import Starlette
@@ -28,7 +28,8 @@ from ostraka.api.services import KEYSPACE
 from ostraka.client.connections.tls import Tls
 from ostraka.client.diagnosis import MAX_ASKED, Access
 from ostraka.dashboard.files import headers, make_page
-from ostraka.dashboard.tree import LevelRequest, Refused, Tree
+from ostraka.dashboard.rows import CollectionsRequest, RowsRequest, list_collections, list_rows
+from ostraka.dashboard.tree import LeasedRequest, LevelRequest, Refused, Tree
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.connections.gateway import HTTP_OF
 from ostraka.server.joining.waiting import page
@@ -39,8 +40,17 @@ from ostraka.transport.http2.server import Router
 
 INTERVAL: Final = 2.0  # Seconds between two events.
 TIMEOUT: Final = 2.0  # Seconds in which a node must answer.
-MAX_REQUEST_BYTES: Final = 64 << 10  # Maximum size of a request for a folder of keys.
+MAX_REQUEST_BYTES: Final = 64 << 10  # Maximum size of a request for one of the `READERS`.
 MAX_PAGES: Final = 64  # Maximum number of open pages. Each holds one of the member's HTTP/1.1 connections.
+
+Reader = Callable[[Tree, Any], Awaitable[msgspec.Struct]]
+READERS: Final[dict[str, tuple[type, Reader]]] = {
+    "/level": (LevelRequest, Tree.level),
+    "/leased": (LeasedRequest, Tree.leased),
+    "/collections": (CollectionsRequest, list_collections),
+    "/rows": (RowsRequest, list_rows),
+}
+"""The reads that the JSON gateway lacks, each with the type of its request. They have the user's permissions, too."""
 
 
 class Overview(msgspec.Struct):
@@ -72,7 +82,7 @@ class Dashboard:
             routes=[
                 Route("/events", self._events),
                 Route("/findings", self._show_findings),
-                Route("/level", self._level, methods=["POST"]),
+                *(Route(path, partial(self._read, *reader), methods=["POST"]) for path, reader in READERS.items()),
                 Route("/", self._page),
             ]
         )
@@ -106,8 +116,8 @@ class Dashboard:
         findings = find(self._nodes(for_root))
         return Response(msgspec.json.encode(findings), media_type="application/json", headers=headers())
 
-    async def _level(self, request: Request) -> Response:
-        """The keys and folders below a prefix: see `tree`. Errors are like those of the JSON gateway."""
+    async def _read(self, kind: type, read: Reader, request: Request) -> Response:
+        """Answer a request for one of the `READERS`. Errors are like those of the JSON gateway."""
         status, reply, body = 200, b"", b""
         with suppress(ClientDisconnect):
             async for part in request.stream():
@@ -117,7 +127,7 @@ class Dashboard:
         token, keyspace = (request.headers.get(name, "") for name in ("authorization", f"grpc-metadata-{KEYSPACE}"))
         tree = Tree(self._member, self._router, token, keyspace, request.client.host if request.client else "")
         try:
-            reply = msgspec.json.encode(await tree.level(msgspec.json.decode(body, type=LevelRequest)))
+            reply = msgspec.json.encode(await read(tree, msgspec.json.decode(body, type=kind)))
         except msgspec.DecodeError as error:
             status, reply = 400, msgspec.json.encode({"code": GrpcStatus.INVALID_ARGUMENT, "message": str(error)})
         except Refused as refused:

@@ -22,6 +22,7 @@ SCRIPTS: Final = (
         "cluster.js",
         "demo.js",
         "keys.js",
+        "rows.js",
         "keyspaces.js",
         "buckets.js",
         "leases.js",

@@ -123,6 +123,15 @@ def attached_keys(table: TableView, lease: LeaseId, first: bytes = b"", reverse:
         yield key[len(start) :]
 
 
+def attachments(table: TableView, after: tuple[LeaseId, bytes] | None) -> Iterator[tuple[LeaseId, bytes]]:
+    """The keys of all leases, each with its lease. `after`: the last result of an earlier call."""
+    start, end = layout.span(layout.LEASE_KEYS)
+    if after is not None:
+        start = _attachment_prefix(after[0]) + after[1] + b"\0"
+    for row, _ in table.scan(start, end):
+        yield int.from_bytes(row[1:9], "big", signed=True), row[9:]
+
+
 def next_attached_key(table: Table, lease: LeaseId, key: bytes) -> bytes | None:
     """The first key from this one on that is attached to this lease, or None."""
     return next(attached_keys(table, lease, key), None)

@@ -17,6 +17,7 @@ import msgspec
 
 from ostraka.api.services import KEYSPACE
 from ostraka.cli.demo.orders import Orders
+from ostraka.dashboard.application import READERS
 from ostraka.dashboard.files import headers, make_page
 from ostraka.harness.cluster import HOST, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
@@ -196,7 +197,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(413, b"the call is too large; nothing was done\n")
         elif self.path == "/ui/demo":
             self._inject(self.rfile.read(int(length)))
-        elif self.path.startswith("/v3/") or self.path == "/ui/level":
+        elif self.path.startswith("/v3/") or self.path.removeprefix("/ui") in READERS:
             self._pass_call(self.rfile.read(int(length)))
         else:
             self._answer(404, b"404 page not found\n")

@@ -3,10 +3,10 @@
 // A view is current, or shows its age. It is drawn again at once when the connection or the member's leader changes.
 // After a change of data it is drawn again too, but an expensive view pauses first. After a failure, the next event retries.
 
-const VIEWS = { "": cluster, events: eventsView, callers: callersView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
-const TABS = { key: "keys", difference: "keys", bucket: "buckets" }; // The tabs of the views that have none of their own.
+const VIEWS = { "": cluster, events: eventsView, callers: callersView, keys, key, difference: compared, collections, rows: rowsView, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
+const TABS = { key: "keys", difference: "keys", rows: "collections", bucket: "buckets" }; // The tabs of the views that have none of their own.
 const MONITORED = ["", "events", "callers", "keyspaces"]; // Views with data from `monitored`.
-const OF_KEYS = ["keys", "key", "difference", "locks", "queues", "registries"]; // Views that change only if keys change.
+const OF_KEYS = ["keys", "key", "difference", "collections", "rows", "locks", "queues", "registries"]; // Views that change only if keys change.
 const LEADERLESS = ["", "events", "callers", "buckets", "bucket"]; // Views that are current without a leader.
 const view = document.getElementById("view");
 const dialog = document.getElementById("login");

@@ -3,15 +3,21 @@
 const BUCKET_PARTS = 64;
 const BUCKET_PAGE = 100; // Keys.
 
+// Bytes in quotes, so that commas and empty values can be seen.
+const quoted = (bytes) => `"${shown(bytes).replaceAll('"', '\\"')}"`;
+
 // A value of any type as text.
 function bucketValue({ type = "", counter, flag, elements, siblings, fields } = {}) {
-  const texts = (items = []) => items.map((each) => readable(fromBase64(each)));
+  const texts = (items = []) => items.map((each) => quoted(fromBase64(each)));
   if (type.endsWith("counter")) return counter ?? "0";
   if (type.endsWith("flag")) return String(flag ?? false);
   if (type.endsWith("set")) return `{${texts(elements).join(", ")}}`;
   if (type === "map") return `{${(fields ?? []).map((each) => `${texts([each.name])}: ${bucketValue(each.value)}`).join(", ")}}`;
   return siblings?.length > 1 ? `${siblings.length} siblings: ${texts(siblings).join(" | ")}` : texts(siblings).join("");
 }
+
+// The only value of a register is shown like that of a key, with its lines.
+const wholeValue = (value) => (value.siblings?.length === 1 ? valueWithKind(fromBase64(value.siblings[0])) : element("pre", {}, bucketValue(value)));
 
 // The keys from a position on. Keys are spread over the parts by their hash, so only each page is sorted.
 async function bucketPage(name, part, after) {
@@ -38,8 +44,8 @@ async function bucket(place, _, __, name) {
     nameField("Open a key", (text) => [here, `=${encode(text)}`]),
     table([
       ["Key", (each) => link(shown(fromBase64(each.key)), here, `=${fromBase64(each.key)}`)],
-      ["Value", (each) => element("pre", {}, isOne ? bucketValue(each.value) : shortened(bucketValue(each.value)))],
-    ], pairs, isOne ? "This key does not exist." : "There are no keys here."),
+      ["Value", (each) => (isOne ? wholeValue(each.value) : element("pre", {}, shortened(bucketValue(each.value))))],
+    ], pairs, isOne ? "This key does not exist." : place || next ? "This page has no keys." : "There are no keys."),
     next && element("p", {}, link("More", here, next)),
   ];
 }

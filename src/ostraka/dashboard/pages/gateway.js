@@ -121,11 +121,13 @@ const hexOf = (character, digits = 2) => character.codePointAt(0).toString(16).p
 // Bytes as readable text, with escapes if they are not UTF-8.
 const readable = (bytes) => decode(bytes) ?? bytes.replace(/[^\x20-\x7e]/g, (each) => `\\x${hexOf(each)}`);
 
+const INVISIBLE = /((?! )[\p{Cc}\p{Cf}\p{Z}␣])/gu; // It includes the mark for a space.
+
 // Text with escapes for its invisible characters, and with a mark for each of these spaces.
 function visible(text, spaces) {
   const escape = (each) => ({ "\t": "\\t", "\n": "\\n", "\r": "\\r" })[each] ?? `\\u${hexOf(each, 4)}`;
-  return text.replace(/(?! )[\p{Cc}\p{Cf}\p{Z}]/gu, escape).replace(spaces, (run) => "␣".repeat(run.length));
+  return text.replace(INVISIBLE, escape).replace(spaces, (run) => "␣".repeat(run.length));
 }
 
-// A key as text. A browser would not show its outer spaces, nor repeated ones.
-const shown = (bytes) => visible(readable(bytes), /^ +| {2,}| $/g);
+// A key as text. A browser would not show its outer spaces, nor repeated ones. A backslash is doubled, unlike that of an escape.
+const shown = (bytes) => visible(readable(bytes.replaceAll("\\", "\\\\")), /^ +| {2,}| $/g);

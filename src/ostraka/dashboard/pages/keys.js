@@ -9,6 +9,11 @@ function range(key, options, space = "") {
   return call("kv/range", { key: toBase64(key), serializable: !hasLeader(), ...options }, space);
 }
 
+// True if one of the user's ranges has all keys with this prefix.
+const mayReadAll = (ranges, prefix) => ranges.map((bounds) => bounds.map(fromBase64))
+  .some(([start, end]) => start <= (prefix || "\0") && (end === "\0" || (end > prefix && !end.startsWith(prefix))));
+const permissionNote = (ranges, prefix) => !mayReadAll(ranges, prefix) && element("p", { class: "faint" }, "Only the keys that you may read were searched.");
+
 function path(name, space) {
   const parts = name.match(/\/?[^/]*\/|[^]+/g) ?? [];
   return element("h2", {}, link(space ? `Keys of ${space}` : "All keys", within("keys", space), ""), parts.map((part, number) => [
@@ -30,11 +35,12 @@ async function keys(place, _, again, space) {
   const rows = entries.map(fromBase64).map((name) => {
     const isFolder = name.length > prefix.length && name.endsWith("/");
     const row = link("", within(isFolder ? "keys" : "key", space), name);
-    row.append(element("span", {}, shown(name.slice(prefix.length))), element("span", { class: "faint" }, isFolder && "folder"));
+    const remark = isFolder ? "folder" : name === prefix && "the key with the name of this folder";
+    row.append(element("span", {}, shown(name.slice(prefix.length) || name)), element("span", { class: "faint" }, remark));
     return row;
   });
   if (!again || performance.now() >= countAt) {
-    showCount(number, ranges, space); // The entries don't wait until a million keys are counted.
+    showCount(number, prefix, ranges, space); // The entries don't wait until a million keys are counted.
   } else {
     if (!number.children.length) number.append(element("span", {}, countedAt));
     markOutdated();
@@ -42,16 +48,17 @@ async function keys(place, _, again, space) {
   return [
     path(prefix, space),
     number,
+    rowsLink(entries.map(fromBase64), space),
     nameField("Open or create a key", (text) => [within("key", space), encode(text)], /[\r\n]/.test(prefix) ? "" : decode(prefix) ?? ""),
     element("div", { class: "scroll tree" }, rows, next && link("More", within("keys", space), prefix + PAGE_MARK + fromBase64(next))),
   ];
 }
 
-async function showCount(place, ranges, space) {
+async function showCount(place, prefix, ranges, space) {
   const began = performance.now();
   countAt = Infinity;
   try {
-    place.textContent = await count(ranges, space);
+    place.textContent = await count(prefix, ranges, space);
     countedAt = ` at ${clock(Date.now() / 1000)}`;
     countAt = performance.now() + pauseAfter("count", began);
   } catch (error) {
@@ -63,11 +70,11 @@ async function showCount(place, ranges, space) {
 }
 
 // The number of keys in these ranges, as a text.
-async function count(ranges, space) {
+async function count(prefix, ranges, space) {
   if (!ranges.length) return "There are no keys that you may read.";
   const replies = ranges.slice(0, MAX_COUNTED).map(([key, range_end]) => range(fromBase64(key), { range_end, count_only: true }, space));
   const sum = (await Promise.all(replies)).reduce((total, each) => total + Number(each.count ?? 0), 0);
-  return `${ranges.length > MAX_COUNTED ? "at least " : ""}${counted(sum, "key")}`;
+  return `${ranges.length > MAX_COUNTED ? "at least " : ""}${counted(sum, "key")}${mayReadAll(ranges, prefix) ? "" : " that you may read"}`;
 }
 
 // The versions of a key, the newest first, as far as the history goes.
@@ -103,18 +110,33 @@ function comparison(name, space, revisions, from, to) {
   return element("p", { class: "row" }, "Compare revision ", older, " with ", newer);
 }
 
+// The pair that a key had at a revision. Otherwise `gap` says why there is none.
+async function pairAt(name, revision, known, space) {
+  // After a compaction, the oldest version remains, but can't be read at its own revision.
+  let pair = known.find((each) => each.mod_revision === revision);
+  try {
+    pair ??= (await range(name, { revision }, space)).kvs?.[0];
+  } catch (error) {
+    if (!/compacted/.test(error.message)) throw error;
+    return { gap: `Revision ${revision} is compacted, so its value is unknown.` };
+  }
+  return pair ?? { gap: `The key did not exist at revision ${revision}.` };
+}
+
 // The difference between any two revisions of a key. The URL has the name of the key and both revisions.
 async function compared(place, _, __, space) {
   const [, name, from, to] = place.match(/^([^]*)\/(\d+)\/(\d+)$/) ?? [];
   if (name === undefined) throw new Error("This URL names no revisions.");
-  const pairs = await Promise.all([from, to].map((revision) => range(name, { revision }, space)));
-  const [before, now] = pairs.map(({ kvs }) => fromBase64(kvs?.[0]?.value));
   const { found } = await versions(name, space);
+  const pairs = await Promise.all([from, to].map((revision) => pairAt(name, revision, found, space)));
+  const [before, now] = pairs.map(({ value }) => fromBase64(value));
+  const alone = ({ gap, value }, place) => element("section", {}, gap ?? valueWithKind(fromBase64(value), `, revision ${[from, to][place]}`));
   const revisions = [...new Set([...found.map((each) => each.mod_revision), from, to])].sort((a, b) => Number(BigInt(b) - BigInt(a)));
   return [
     path(name, space),
     comparison(name, space, revisions, from, to),
-    before === now ? element("p", { class: "faint" }, "Both revisions have the same value.") : element("section", {}, difference(before, now)),
+    ...pairs.some((pair) => pair.gap) ? pairs.map(alone)
+      : [before === now ? element("p", { class: "faint" }, "Both revisions have the same value.") : element("section", {}, difference(before, now))],
   ];
 }
 
@@ -152,15 +174,15 @@ function editing(name, pair, space) {
 async function key(name, _, __, space) {
   const { found, compacted, hasMore } = await versions(name, space);
   const [newest] = found;
-  const [kind, text] = newest ? described(fromBase64(newest.value)) : ["", ""];
   const isAllowed = await mayChange(name, space);
   const itemError = newest && await errorOfItem(name, space);
   return [
     path(name, space),
     newest
-      ? element("section", {}, element("p", { class: "faint" }, `${kind}, revision ${newest.mod_revision}`,
-          newest.lease && newest.lease !== "0" ? [", with the lease ", link(BigInt(newest.lease).toString(16), "leases")] : ""), element("pre", {}, text))
+      ? element("section", {}, valueWithKind(fromBase64(newest.value), `, revision ${newest.mod_revision}`,
+          newest.lease && newest.lease !== "0" ? [", with the lease ", link(BigInt(newest.lease).toString(16), "leases")] : ""))
       : element("p", { class: "faint" }, "This key does not exist."),
+    rowsLink([name], space),
     itemError && element("section", {}, element("p", { class: "faint" }, "The last error of this item"), element("pre", { class: "bad" }, itemError)),
     isAllowed ? editing(name, newest, space) : element("p", { class: "faint" }, "You have no permission to change this key."),
     newest ? element("h2", {}, "History") : null,
@@ -169,7 +191,7 @@ async function key(name, _, __, space) {
       ["Revision", (each) => each.mod_revision, true],
       ["Version", (each) => each.version, true],
       ["Change", (each) => (each.version === "1" || each === found.at(-1)
-        ? element("pre", {}, described(fromBase64(each.value))[1]) : difference(...neighbours(found, found.indexOf(each))))],
+        ? valueWithKind(fromBase64(each.value)) : difference(...neighbours(found, found.indexOf(each))))],
     ], found, "") : null,
     compacted ? element("p", { class: "faint" }, "Older versions are compacted.") : null,
     hasMore && element("p", { class: "faint" }, withCode(`These are the newest ${MAX_HISTORY} versions. \`ostraka get --rev\` reads older ones.`)),

@@ -1,62 +1,71 @@
 // Leases, and the search for keys that have one.
 
 const MAX_LEASES = 500; // Leases whose keys are listed.
-const MAX_SCANNED = 10_000; // Keys that are searched for leases, if the user may not list those.
-
-// All leases with their keys.
-async function allLeases() {
-  const { leases: found = [] } = await call("lease/leases");
-  const each = await Promise.all(found.slice(0, MAX_LEASES).map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
-  return { count: found.length, leases: each.filter((lease) => lease.TTL && lease.TTL !== "-1") };
-}
+const MAX_GROUPS = 500; // Locks or services whose keys are read.
+const MAX_GROUP_KEYS = 500; // Keys below a lock or service up to which they are read at once.
+const TXN_READS = 100; // Keys that one request reads. By default, a transaction may have 128 operations.
 
 const identifier = (lease) => BigInt.asUintN(64, BigInt(lease.ID)).toString(16);
-const isOwnKey = (name, lease) => [identifier(lease), BigInt(lease.ID).toString(16)].some((id) => name.endsWith(`/${id}`));
 const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
-const note = (count) => count > MAX_LEASES && element("p", { class: "faint" }, `The first ${MAX_LEASES} of ${count} leases.`);
+const hasLease = (pair) => (pair.lease ?? "0") !== "0";
+
+// True if a key ends with its lease, which is given in hexadecimal. Clients write a negative one with or without its sign.
+const isOwnKey = (name, lease) => name.endsWith(`/${lease}`) || (lease[0] === "-" && name.endsWith(`/${identifier({ ID: -BigInt(`0x${lease.slice(1)}`) })}`));
 
 async function leases() {
-  const { count, leases: found } = await allLeases();
+  const { leases: all = [] } = await call("lease/leases");
+  const first = await Promise.all(all.slice(0, MAX_LEASES).map(({ ID }) => call("lease/timetolive", { ID, keys: true })));
+  const isComplete = all.length <= MAX_LEASES;
   return [
     element("h2", {}, "Leases"),
     table([
       ["Lease", identifier],
-      ["Remaining", (each) => `${each.TTL} of ${each.grantedTTL} s`, true],
+      ["Remaining", (each) => `${each.TTL ?? 0} of ${each.grantedTTL} s`, true],
       ["Keys", (each) => (each.keys ?? []).map((name) => element("div", {}, link(shown(fromBase64(name)), "key", fromBase64(name))))],
-    ], found, "There are no leases.", "cards pairs"),
-    note(count),
+    ], first.filter((lease) => lease.TTL !== "-1"), isComplete ? "There are no leases." : "These leases have just ended.", "cards pairs"),
+    !isComplete && element("p", { class: "faint" }, `The first ${MAX_LEASES} of ${all.length} leases.`),
   ];
 }
 
-// The leases of the keys that the user may read. `gap`: a note if some are missing.
-async function readableLeases() {
-  const { ranges } = await post("level", { start: toBase64("\xff") }); // The entries are not needed.
-  if (ranges[0]?.every((bound) => fromBase64(bound) === "\0")) {
-    const { count, leases } = await allLeases();
-    return { leases, gap: note(count) };
+// The pairs below a folder, at one revision: a busy lock has other keys than the search has just found. If there are too
+// many, or the user may not read them all, the result has only the pairs of `keys`.
+async function pairsBelow(folder, keys, ranges) {
+  const reply = mayReadAll(ranges, folder) && await range(folder, { range_end: toBase64(folderEnd(folder)), limit: MAX_GROUP_KEYS });
+  if (reply && !reply.more) return reply.kvs ?? [];
+  const pairs = [];
+  for (let first = 0; first < keys.length; first += TXN_READS) {
+    const success = keys.slice(first, first + TXN_READS).map((key) => ({ request_range: { key: toBase64(key), serializable: !hasLeader() } }));
+    const { responses } = await call("kv/txn", { success });
+    pairs.push(...responses.flatMap((each) => each.response_range.kvs ?? []));
   }
-  let pairs = []; // Only a user who may read all keys of all leases may list them.
-  for (const [key, range_end] of ranges)
-    if (pairs.length <= MAX_SCANNED)
-      pairs = pairs.concat((await range(fromBase64(key), { range_end, keys_only: true, limit: MAX_SCANNED + 1 - pairs.length })).kvs ?? []);
-  return {
-    leases: pairs.filter(hasLease).map((pair) => ({ ID: pair.lease, keys: [pair.key] })),
-    gap: pairs.length > MAX_SCANNED && element("p", { class: "faint" }, `Only your first ${MAX_SCANNED} keys were searched.`),
-  };
+  return pairs;
 }
 
-const hasLease = (pair) => (pair.lease ?? "0") !== "0";
-
-// The folders that `foldersFor` names for any leased key, each with its keys, the oldest first.
-async function leasedFolders(foldersFor) {
-  const { leases: found, gap } = await readableLeases();
-  const names = found.flatMap((lease) => (lease.keys ?? []).map(fromBase64)
-    .filter((name) => name.includes("/") && !QUEUE_FOLDER.test(name)).flatMap((name) => foldersFor(name, lease)));
-  const folders = new Map();
-  for (const name of [...new Set(names)].sort().slice(0, MAX_LEASES)) {
-    const options = { range_end: toBase64(folderEnd(name)), sort_target: "CREATE", sort_order: "ASCEND", limit: MAX_LEASES };
-    const { kvs = [] } = await range(name, options).catch(ifForbidden({}));
-    folders.set(name, kvs.filter((pair) => folderOf(fromBase64(pair.key)) === name));
-  }
-  return { folders, gap };
+// Search all leased keys. `groupOf` gives the lock or service to which a key may belong, or nothing. A group is read if one of
+// its keys has the prefix, and `isWanted`. Returns the pairs of each group, and `gaps`: notes on all that was left out.
+async function leasedGroups(prefix, groupOf, isWanted) {
+  const members = new Map();
+  const wanted = new Set();
+  let reply;
+  do {
+    reply = await post("leased", { after: reply?.keys.at(-1) });
+    for (const [lease, encoded] of reply.keys) {
+      const key = fromBase64(encoded);
+      const group = !QUEUE_FOLDER.test(key) && groupOf(key);
+      if (!group) continue;
+      if (!members.has(group)) members.set(group, new Set());
+      members.get(group).add(key);
+      if (key.startsWith(prefix) && isWanted(key, lease)) wanted.add(group);
+    }
+  } while (reply.more);
+  const names = [...wanted].sort().slice(0, MAX_GROUPS);
+  const groups = new Map(await Promise.all(names.map(async (name) => {
+    const pairs = await pairsBelow(name, [...members.get(name)], reply.ranges);
+    return [name, pairs.filter((pair) => hasLease(pair) && groupOf(fromBase64(pair.key)) === name)];
+  })));
+  const gaps = [
+    wanted.size > MAX_GROUPS && element("p", { class: "faint" }, `Only the first ${MAX_GROUPS} of ${wanted.size} names were read. Search for the others.`),
+    permissionNote(reply.ranges, prefix),
+  ];
+  return { groups, gaps: gaps.filter(Boolean), ranges: reply.ranges };
 }

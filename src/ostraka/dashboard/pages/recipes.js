@@ -38,9 +38,11 @@ const isInstance = (pair) => typeof fieldsOf(pair).Addr === "string";
 async function findQueues() {
   const names = new Set();
   const folders = [["__", ""], ["", ""]];
+  let readableRanges;
   for (let calls = 0, seen = 0; folders.length && calls < MAX_SEARCHES && seen < MAX_SEARCHED && names.size < MAX_QUEUES; calls++) {
     const [prefix, start] = folders.shift();
-    const { entries, next } = await post("level", { prefix: toBase64(prefix), start });
+    const { entries, next, ranges } = await post("level", { prefix: toBase64(prefix), start });
+    if (!prefix) readableRanges = ranges;
     seen += entries.length;
     for (const entry of entries.map(fromBase64)) {
       const name = (entry.match(QUEUE_FOLDER) ?? entry.match(QUEUE_ITEM))?.[1];
@@ -50,7 +52,7 @@ async function findQueues() {
     const isInItems = next && QUEUE_ITEM.test(fromBase64(entries.at(-1)));
     if (next) folders.push([prefix, isInItems ? toBase64(`${prefix}:`) : next]); // ":" follows the digits.
   }
-  return { names: [...names].sort(), isComplete: !folders.length };
+  return { names: [...names].sort(), isComplete: !folders.length, ranges: readableRanges };
 }
 
 async function queueState(name) {
@@ -71,7 +73,7 @@ async function errorOfItem(key, space) {
 }
 
 async function queues(chosen) {
-  const { names, isComplete } = chosen ? { names: [chosen], isComplete: true } : await findQueues();
+  const { names, isComplete, ranges } = chosen ? { names: [chosen], isComplete: true } : await findQueues();
   const items = (field) => (each) => (each[field] > 0
     ? link(each[field], "keys", field === "ready" ? `${each.name}/` : `__${each.name}/${field}/`) : Number.isNaN(each[field]) ? "?" : 0);
   return [
@@ -85,6 +87,7 @@ async function queues(chosen) {
       ["Failed", items("failed"), true],
     ], await Promise.all(names.map(queueState)), "No queue with items or workers was found.", "cards"),
     !isComplete && element("p", { class: "faint" }, "There are too many keys to search them all, so queues may be missing."),
+    ranges && permissionNote(ranges, ""),
     !isComplete && nameField("Open a queue", (text) => ["queues", encode(text)]),
   ];
 }
@@ -125,22 +128,24 @@ async function sagas(start) {
       ["Next step", (each) => each.step],
       ["Waits for", (each) => each.event],
       ["Last error", (each) => each.error],
-    ], pairs.slice(0, SAGA_PAGE).map(sagaRun), "There are no runs of sagas.", "cards pairs"),
+    ], pairs.slice(0, SAGA_PAGE).map(sagaRun), start || !mayReadAll(ranges, SAGAS) ? "No run was found." : "There are no runs of sagas.", "cards pairs"),
+    permissionNote(ranges, SAGAS),
     pairs.length > SAGA_PAGE && element("p", {}, link("More", "sagas", fromBase64(pairs[SAGA_PAGE].key))),
   ];
 }
 
-async function registries() {
+async function registries(prefix) {
   const isWanted = (name, lease) => isOwnKey(name, lease) || /:\d+$/.test(name); // In Go, keys often end with the address.
-  const { folders, gap } = await leasedFolders((name, lease) => (isWanted(name, lease) ? [folderOf(name)] : []));
-  const instances = [...folders].flatMap(([folder, pairs]) => pairs.filter(isInstance).map((pair) => ({ ...fieldsOf(pair), service: folder.slice(0, -1), pair })));
+  const { groups, gaps } = await leasedGroups(prefix, folderOf, isWanted);
+  const instances = [...groups].flatMap(([folder, pairs]) => pairs.filter(isInstance).map((pair) => ({ ...fieldsOf(pair), service: folder.slice(0, -1), pair })));
   return [
     heading("Service registries"),
+    nameField("Search by the beginning of a name", (text) => ["registries", encode(text)], decode(prefix) ?? ""),
+    ...gaps,
     table([
       ["Service", (each) => shown(each.service)],
       ["Instance", (each) => link(shortened(each.Addr), "key", fromBase64(each.pair.key))],
       ["Metadata", (each) => each.Metadata != null && element("pre", {}, fieldText(each.Metadata))],
-    ], instances, "No instance is registered.", "cards pairs"),
-    gap,
+    ], instances, prefix || gaps.length ? "No instance was found." : "No instance is registered.", "cards pairs"),
   ];
 }

@@ -1,8 +1,10 @@
 // Values as readable text, and the difference between two texts.
 
 const MAX_BINARY = 4096; // Bytes of binary data that are shown.
-const MAX_COMPARED = 1000; // Lines in which the shortest difference is searched.
-const MAX_CONTEXT = 20; // Equal lines that are shown before the first change, and after the last one.
+const MAX_EDITS = 2000; // Removed and added lines up to which the shortest difference is searched.
+const MAX_RUN = 1000; // Removed or added lines in a row that are shown.
+const MAX_CONTEXT = 20; // Equal lines that are shown before a change, and after it.
+const MAX_DIFFERENCE = 5000; // Lines of a difference that are shown.
 
 // JSON with a line for each item. The text of each item is kept, because a browser would round large numbers.
 function indented(text) {
@@ -29,6 +31,7 @@ const hexLine = (line) => [...line].map((each) => hexOf(each)).join(" ");
 
 // The kind of a value, and its readable text.
 function described(bytes) {
+  if (!bytes) return ["an empty value", ""];
   const text = decode(bytes);
   if (text === null)
     return ["binary data", binaryLines(bytes.slice(0, MAX_BINARY)).map(hexLine).join("\n") + (bytes.length > MAX_BINARY ? "\n…" : "")];
@@ -40,38 +43,67 @@ function described(bytes) {
   return ["text", text];
 }
 
-const omitted = (count) => (count > 0 ? [["note", `… ${counted(count, "line")}`]] : []);
-const marked = (kind, lines, limit = MAX_COMPARED) => [...lines.slice(0, limit).map((line) => [kind, line]), ...omitted(lines.length - limit)];
+// The text of a value, below its kind.
+function valueWithKind(bytes, ...remarks) {
+  const [kind, text] = described(bytes);
+  return [element("p", { class: "faint" }, kind, remarks), element("pre", {}, text)];
+}
 
-// The changes from lines `a` to lines `b`, as [kind, line]: a longest common subsequence remains.
-function changes(a, b) {
-  if (a.length * b.length > MAX_COMPARED ** 2) return [...marked("del", a), ...marked("ins", b)];
-  const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
-  for (let i = a.length - 1; i >= 0; i--)
-    for (let j = b.length - 1; j >= 0; j--)
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
-  const found = [];
-  let i = 0, j = 0;
-  while (i < a.length || j < b.length) {
-    if (i < a.length && j < b.length && a[i] === b[j]) { found.push(["", a[i++]]); j++; }
-    else if (j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1])) found.push(["del", a[i++]]);
-    else found.push(["ins", b[j++]]);
+// The positions [i, j] of the lines that remain from `a` to `b`. If `isShortest` is false, the search has ended early.
+// Myers, "An O(ND) Difference Algorithm and Its Variations", 1986.
+function commonLines(a, b) {
+  // Most changed lines exist on only one side. Without them, the search needs few edits.
+  const alsoIn = (lines, others) => [...lines.keys()].filter((place) => others.has(lines[place]));
+  const [inA, inB] = [alsoIn(a, new Set(b)), alsoIn(b, new Set(a))];
+  function follow(x, y, previous) { // A path ends with `equal` equal lines, before the positions x and y.
+    let equal = 0;
+    while (x + equal < inA.length && y + equal < inB.length && a[inA[x + equal]] === b[inB[y + equal]]) equal++;
+    return { x: x + equal, y: y + equal, equal, previous };
   }
-  return found;
+  const remaining = ({ x, y }) => Math.max(0, inA.length - x) + Math.max(0, inB.length - y);
+  let paths = [follow(0, 0, null)]; // For each number of removals, the path that gets furthest.
+  while (paths.length <= MAX_EDITS && paths.every(remaining))
+    paths = [...paths, null].map((adding, removals, shorter) => {
+      const removing = shorter[removals - 1];
+      return !removing || adding?.x > removing.x ? follow(adding.x, adding.y + 1, adding) : follow(removing.x + 1, removing.y, removing);
+    });
+  const best = paths.reduce((one, other) => (remaining(other) < remaining(one) ? other : one));
+  const positions = [];
+  for (let path = best; path; path = path.previous)
+    for (let back = 1; back <= path.equal; back++) positions.push([inA[path.x - back], inB[path.y - back]]);
+  return { positions: positions.reverse(), isShortest: !remaining(best) };
 }
 
-// Like `changes`, but without most of the equal lines at both ends.
-function changesInContext(a, b) {
-  const shorter = Math.min(a.length, b.length);
-  let head = 0, tail = 0;
-  while (head < shorter && a[head] === b[head]) head++;
-  while (head + tail < shorter && a.at(-1 - tail) === b.at(-1 - tail)) tail++;
-  return [
-    ...marked("", a.slice(0, head).reverse(), MAX_CONTEXT).reverse(),
-    ...changes(a.slice(head, a.length - tail), b.slice(head, b.length - tail)),
-    ...marked("", a.slice(a.length - tail), MAX_CONTEXT),
-  ];
+const omitted = (count, kind) => (count > 0 ? [["note", `… ${counted(count, `${kind} line`)}`]] : []);
+const marked = (kind, lines) => lines.map((line) => [kind, line]);
+const changedRun = (kind, word, lines) => [...marked(kind, lines.slice(0, MAX_RUN)), ...omitted(lines.length - MAX_RUN, `more ${word}`)];
+
+// Equal lines: `head` of them at the beginning, and `tail` at the end.
+const equalRun = (lines, head, tail) => (lines.length <= head + tail ? marked("", lines)
+  : [...marked("", lines.slice(0, head)), ...omitted(lines.length - head - tail, "equal"), ...marked("", lines.slice(lines.length - tail))]);
+
+// The changes from lines `a` to lines `b` with their context, as [kind, line]. A note stands for all that is left out.
+function changes(a, b) {
+  const { positions, isShortest } = commonLines(a, b);
+  const rows = isShortest ? [] : [["note", "The values differ too much to compare all lines. Some that are marked may be unchanged."]];
+  let i = 0, j = 0, equal = [], head = 0;
+  for (const [nextI, nextJ] of [...positions, [a.length, b.length]]) {
+    if (nextI > i || nextJ > j) {
+      if (rows.length >= MAX_DIFFERENCE) return [...rows, ["note", "Further changes are not shown."]];
+      rows.push(...equalRun(equal, head, MAX_CONTEXT));
+      rows.push(...changedRun("del", "removed", a.slice(i, nextI)), ...changedRun("ins", "added", b.slice(j, nextJ)));
+      equal = [];
+      head = MAX_CONTEXT;
+    }
+    if (nextI < a.length) equal.push(a[nextI]);
+    [i, j] = [nextI + 1, nextJ + 1];
+  }
+  return [...rows, ...equalRun(equal, MAX_CONTEXT, 0)];
 }
+
+// A line with escapes for its invisible characters. A frame tells them from the same letters in the text.
+const withEscapes = (line) => line.split(INVISIBLE).map((part, place, parts) => (place % 2
+  ? element("span", { class: "escape" }, visible(part, / /)) : place === parts.length - 1 ? visible(part, /(?<! ) +$/) : part));
 
 // The lines of two values, with those that were removed or added. Different values always have such a line.
 function difference(...values) {
@@ -79,9 +111,9 @@ function difference(...values) {
   let texts = values.map((bytes) => described(bytes)[1]);
   if (texts[0] === texts[1]) texts = values.map(decode); // JSON may differ only in its blanks.
   const lines = isBinary ? values.map(binaryLines) : texts.map((text) => text.split("\n"));
-  return element("pre", {}, changesInContext(...lines).map(([kind, line]) => {
+  return element("pre", {}, changes(...lines).map(([kind, line]) => {
     if (kind === "note") return element("div", { class: "faint" }, line);
     const text = isBinary ? hexLine(line) : line;
-    return kind ? element(kind, {}, visible(text, /(?<! ) +$/) || " ") : `${text}\n`;
+    return kind ? element(kind, {}, text ? withEscapes(text) : " ") : `${text}\n`;
   }));
 }

@@ -11,29 +11,19 @@ import asyncio
 import os
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
-from itertools import product
-from typing import Final
-
-import msgspec
 
 from ostraka.cli.connection import client_arguments
 from ostraka.cli.exit_codes import DONE, print_error
 from ostraka.cli.options import add_keyspace_option, command_parser
 from ostraka.cli.printing import print_as, readable
 from ostraka.client import AsyncClient, KeyValue
-from ostraka.client.collections.entries import IndexEntries
-from ostraka.client.collections.keys import KeyField, encode_key
-from ostraka.client.collections.schema import Schema
+from ostraka.client.collections.schema import decode_schema
+from ostraka.client.collections.untyped import collection_names, last_skipped, row_as_json, selected_prefixes
 from ostraka.client.operations import span
-from ostraka.errors import ConfigurationError, OstrakaError, PermissionDenied, Refused
-from ostraka.model.key_layouts import COLLECTION, ROWS, SCHEMA
-from ostraka.text import printable_json
-from ostraka.values.typed_json.corrections import without_corrections
+from ostraka.errors import OstrakaError, PermissionDenied, Refused
+from ostraka.model.key_layouts import ROWS, SCHEMA
 
 PAGE = 100  # Maximum number of keys in one request, and of concurrent requests for rows.
-
-_decode_row: Final = msgspec.json.Decoder(dict, float_hook=msgspec.Raw).decode  # A number keeps all its digits.
 
 
 def rows(arguments: Sequence[str]) -> int:
@@ -81,12 +71,9 @@ async def _collections(client: AsyncClient, prefix: bytes) -> AsyncIterator[byte
     start, end = span(None, None, prefix)
     scan = client.scan(start, end, page=PAGE, keys_only=True)
     while pairs := await scan._next_pairs():
-        for pair in pairs:
-            name = pair.key.partition(COLLECTION)[0]
-            if pair.key == name + SCHEMA and name and b"@" not in name:
-                yield name
-        if name + COLLECTION <= pair.key < name + SCHEMA:
-            scan._continue_after(name + SCHEMA[:-1])
+        for name in collection_names([pair.key for pair in pairs]):
+            yield name
+        scan._continue_after(last_skipped(pairs[-1].key))
 
 
 async def _print_rows(client: AsyncClient, options: argparse.Namespace) -> int:
@@ -94,12 +81,9 @@ async def _print_rows(client: AsyncClient, options: argparse.Namespace) -> int:
     stored = await client.range(name + SCHEMA)
     if not stored.kvs:
         raise Refused(f"there is no collection {options.collection!r}: `ostraka rows` lists them")
-    try:
-        schema = msgspec.json.decode(stored.kvs[0].value, type=Schema)
-    except msgspec.DecodeError as error:
-        raise Refused(f"{options.collection}/@schema is damaged, or needs a newer client: {error}") from None
+    schema = decode_schema(options.collection, stored.kvs[0].value)
     code, is_empty = DONE, True
-    prefixes, has_list = _prefixes(schema, options)
+    prefixes, has_list = selected_prefixes(options.collection, schema, options.key, options.values)
     printed: set[bytes] = set()
     for prefix in prefixes:
         async for row in _rows_below(client, name + ROWS, prefix, stored.revision):
@@ -108,56 +92,13 @@ async def _print_rows(client: AsyncClient, options: argparse.Namespace) -> int:
                 continue
             if has_list and prefix != prefixes[-1]:  # A list may have both the text "1" and the number 1.
                 printed.add(row.key)
-            try:
-                line = msgspec.json.encode(without_corrections(_decode_row(row.value))).decode()
-            except (ValueError, msgspec.DecodeError):
+            if (line := row_as_json(row.value)) is None:
                 code = print_error(Refused(f"the row {readable(row.key)!r} is no JSON object, and is left out"))
             else:
-                sys.stdout.buffer.write(printable_json(line).encode() + b"\n")
+                sys.stdout.buffer.write(line.encode() + b"\n")
     if is_empty and (options.key or options.where):
         raise Refused(f"{options.collection} has no such row")
     return code
-
-
-def _prefixes(schema: Schema, options: argparse.Namespace) -> tuple[list[bytes], bool]:
-    """The prefixes of the selected rows, or of their entries in an index; and True if that is an index of a list."""
-    entries = IndexEntries(options.collection)
-    if len(options.key) > len(schema.key):
-        raise ConfigurationError(f"the key of {entries.name} has only the fields {_names(schema.key)}")
-    values = options.values or {field.name: text for field, text in zip(schema.key, options.key, strict=False)}
-    orders = {entries.row_prefix: schema.key}
-    orders |= {entries.prefix_of(index): index.fields for index in schema.indexes.values() if index.state == "ready"}
-    for prefix, fields in orders.items():
-        first = fields[: len(values)]
-        has_later_list = any(field.is_multi for field in fields[len(values) :])  # Rows with an empty one have no entry.
-        if {field.name for field in first} == values.keys() and not has_later_list:
-            readings = [_encodings(field, values[field.name]) for field in first]
-            return [prefix + b"".join(parts) for parts in product(*readings)], any(field.is_multi for field in first)
-    raise Refused(
-        f"{entries.name} has no ready index for ({', '.join(values)}): give the fields of one of "
-        f"{', '.join(map(_names, orders.values()))}"
-    )
-
-
-def _names(fields: Sequence[KeyField]) -> str:
-    return f"({', '.join(field.name for field in fields)})"
-
-
-def _encodings(field: KeyField, text: str) -> list[bytes]:
-    """The encodings of an argument. The kind `json` has text, bools and the numbers of enums, so it may have two."""
-    readings = [text]
-    if field.kind == "json" or text == "null":
-        with suppress(ValueError, msgspec.DecodeError):
-            readings.append(msgspec.json.decode(text))
-    encodings, reasons = set(), []
-    for value in readings:
-        try:
-            encodings.add(encode_key([field], [value]))
-        except ValueError as error:
-            reasons.append(error)
-    if not encodings:
-        raise ConfigurationError(f"{text!r} is not valid: {reasons[0]}")
-    return sorted(encodings)
 
 
 async def _rows_below(client: AsyncClient, row_prefix: bytes, prefix: bytes, revision: int) -> AsyncIterator[KeyValue]:

@@ -63,6 +63,8 @@ def test_only_its_own_page_may_use_it(dashboard: tuple[str, Faults]) -> None:
     assert ask(url, "/v3/kv/range", {"key": "YQ=="}, origin="null") == 403
     assert ask(url, "/ui/demo", {"do": "format", "member": "n1"}) == ask(url, "/ui/demo", []) == 400
     assert ask(url, "/ui/findings") == 200
+    assert ask(url, "/v3/kv/range", {"key": "YQ=="}, host="localhost:8", origin="http://localhost:8") == 200, "a tunnel"
+    assert ask(url, "/ui/demo", kill, origin="http://127.0.0.1:8") == 403
     assert faults.cluster.nodes[0].pid is not None
     member = f"{faults.cluster.nodes[0].client_url}/ui/"
     assert (ask(member, "/ui/demo"), ask(member, "/ui/demo", kill)) == (404, 404), "members offer no faults"
@@ -112,3 +114,13 @@ def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Brows
     browser.open(url, ["paused"])
     click("Continue n2")
     until(second.healthy, "n2 answers again")
+
+
+@pytest.mark.slow
+def test_the_page_leaves_a_member_that_is_disconnected(dashboard: tuple[str, Faults], browser: Browser) -> None:
+    url, faults = dashboard
+    browser.open(url, ["leads 3 members"])
+    assert browser.evaluate("ownNode().name") == "n1"
+    assert faults.ask(Fault("cut", "n1"))
+    browser.wait_for("Network partition: n2, n3 | n1")
+    assert browser.evaluate("[ownNode().name, losses]") == ["n2", 0]

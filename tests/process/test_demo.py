@@ -99,6 +99,10 @@ def test_the_tour_shows_all_its_steps(temporary: Path) -> None:
         pytest.skip(f"all steps are right, but took {took:.1f} s; an idle machine needs at most {WITHIN:.0f} s")
 
 
+def test_a_port_is_refused_if_no_dashboard_would_be_served(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--port=8000"]) == 1 and "needs a terminal" in capsys.readouterr().err
+
+
 def test_the_demo_names_commands_that_work_without_an_active_environment(temporary: Path) -> None:
     demo = begin(temporary)
     command = read_until(demo, " get --endpoints=").splitlines()[-1].split()

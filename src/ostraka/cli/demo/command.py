@@ -19,6 +19,7 @@ from typing import Final
 
 from rich.console import Console
 
+from ostraka.cli.argument_types import integer
 from ostraka.cli.demo import growth
 from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
@@ -76,16 +77,21 @@ def main(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     console = Console(highlight=False)
     live = sys.stdout.isatty() and not console.is_dumb_terminal
+    if options.port and not live:
+        print("ostraka demo: the dashboard needs a terminal: use `ssh -t`, or leave out --port", file=sys.stderr)
+        return 1
     try:
         with Interruption() as interruption, _directory(options.data_dir) as directory:
             command = SERVE if options.record is None and not live else RECORDED
             if _grows(options, directory):
                 zones, sleep = growth.ZONES, interruption.sleep
                 cluster = Proxied(directory, len(zones), options.consensus, growth.FLAGS, command, sleep, zones)
-                code = _demonstrate(growth.GrowthDemo(cluster, console, options.record, options.nodes), live)
+                code = _demonstrate(
+                    growth.GrowthDemo(cluster, console, options.record, options.nodes), live, options.port
+                )
             else:
                 cluster = Proxied(directory, options.nodes, options.consensus, (), command, interruption.sleep)
-                code = _demonstrate(FailoverDemo(cluster, console, options.record), live)
+                code = _demonstrate(FailoverDemo(cluster, console, options.record), live, options.port)
         kept = f" The data are in {options.data_dir}." if options.data_dir else " Nothing is left behind."
         console.print(f"Stopped.{kept}", markup=False, soft_wrap=True)
         return code
@@ -139,6 +145,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="FILE",
         help="record messages, faults and calls: FILE.html is a page that shows them; see `ostraka simulate --trace`",
     )
+    parser.add_argument(
+        "--port", type=integer(0, 65535), default=0, help="port of the dashboard at 127.0.0.1; default: a free one"
+    )
     options = parser.parse_args(arguments)
     # The minimum number of members that tolerates one failure.
     options.nodes = options.nodes or (4 if find_engine(options.consensus).signs else 3)
@@ -172,10 +181,10 @@ def _directory(given: Path | None) -> Iterator[Path]:
         shutil.rmtree(directory)
 
 
-def _demonstrate(demo: FailoverDemo, live: bool) -> int:
+def _demonstrate(demo: FailoverDemo, live: bool, port: int) -> int:
     """Start the cluster, run the demo, and stop the cluster. Returns the exit code."""
     try:
-        with demo.cluster, demo, DemoDashboard(demo.faults) if live else contextlib.nullcontext() as dashboard:
+        with demo.cluster, demo, DemoDashboard(demo.faults, port) if live else contextlib.nullcontext() as dashboard:
             demo.start()
             if dashboard is not None:
                 demo.say(f"Open the dashboard, where you can inject faults: {dashboard.url}")

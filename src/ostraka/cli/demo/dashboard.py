@@ -2,7 +2,7 @@
 
 The demo's own process serves it on the loopback interface. So the members offer no such calls, and the page works while
 members are down. A running member answers the page's other calls, and sends its events. Only pages of this server may
-send requests: see `_is_own`.
+send requests: see `is_own_origin`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ostraka.harness.cluster import HOST, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.slow_disk import delay_file
 from ostraka.system import files
-from ostraka.system.http_server import LoopbackHttpServer
+from ostraka.system.http_server import LoopbackHttpServer, is_own_origin
 
 TIMEOUT: Final = 5.0  # Seconds in which a member must answer or send an event, and the demo must carry out a fault.
 MAX_BODY: Final = 1 << 21  # Bytes of a call.
@@ -143,18 +143,21 @@ class Faults:
     def reachable(self) -> list[MemberProcess]:
         """The running members, those with most others first."""
         running = [node for node in self.cluster.nodes if node.pid is not None and not node.is_paused]
-        is_minority = 2 * len(self.cut) < len(self.cluster.nodes)
-        return sorted(running, key=lambda node: (node.name in self.cut) == is_minority)
+        return sorted(running, key=self.is_in_minority)
+
+    def is_in_minority(self, node: MemberProcess) -> bool:
+        """True if this member is on the smaller side of a partition."""
+        return (node.name in self.cut) == (2 * len(self.cut) < len(self.cluster.nodes))
 
 
 class DemoDashboard:
     """The server of the page. It runs in threads until the context ends."""
 
-    def __init__(self, faults: Faults) -> None:
-        self._server: Final = _Server(_Handler)
+    def __init__(self, faults: Faults, port: int = 0) -> None:
+        """`port`: 0 takes a free one. Raises OSError."""
+        self._server: Final = _Server(_Handler, port)
         self._server.faults = faults
-        self._server.own = f"{self._server.server_name}:{self._server.server_port}"
-        self.url: Final = f"http://{self._server.own}/ui/"
+        self.url: Final = f"http://{self._server.server_name}:{self._server.server_port}/ui/"
 
     def __enter__(self) -> DemoDashboard:
         threading.Thread(target=self._server.serve_forever, name="demo-dashboard", daemon=True).start()
@@ -168,7 +171,6 @@ class DemoDashboard:
 class _Server(LoopbackHttpServer):
     block_on_close = False  # An open page would keep its thread for as long as it gets events.
     faults: Faults
-    own: str  # Host and port.
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -176,12 +178,13 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = 60.0  # Seconds to wait for a request.
 
     def do_GET(self) -> None:
-        if not self._is_own():
+        if not is_own_origin(self.headers):
             self._answer(403, b"only pages of this server may send this request; nothing was done\n")
         elif self.path == "/ui/demo":
             self._answer(200, msgspec.json.encode(self.server.faults.state()), "application/json")
         elif self.path == "/ui/events":
-            self._pass_events()
+            while self._pass_events():
+                pass
         elif self.path == "/ui/findings":
             self._pass_call(b"")
         elif self.path == "/ui/":
@@ -191,7 +194,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         length = self.headers.get("content-length", "")
-        if not self._is_own() or self.headers.get("origin") != f"http://{self.server.own}":
+        if not is_own_origin(self.headers) or "origin" not in self.headers:
             self._answer(403, b"only pages of this server may send this request; nothing was done\n")
         elif not length.isdecimal() or int(length) > MAX_BODY:
             self._answer(413, b"the call is too large; nothing was done\n")
@@ -201,10 +204,6 @@ class _Handler(BaseHTTPRequestHandler):
             self._pass_call(self.rfile.read(int(length)))
         else:
             self._answer(404, b"404 page not found\n")
-
-    def _is_own(self) -> bool:
-        """False if the request names another host: a page of another site can send it by DNS rebinding."""
-        return self.headers.get("host") == self.server.own
 
     def _inject(self, body: bytes) -> None:
         faults = self.server.faults
@@ -244,24 +243,33 @@ class _Handler(BaseHTTPRequestHandler):
             "application/json",
         )
 
-    def _pass_events(self) -> None:
-        """Pass on a member's events until it stops. The page then asks again, and gets those of another member."""
-        for node in self.server.faults.reachable():
+    def _pass_events(self) -> bool:
+        """Pass on a member's events. True: it was cut off, so a member of the larger side must continue the stream.
+
+        If the member stops, the stream ends. The page then asks again, and gets the events of another member.
+        """
+        faults = self.server.faults
+        for node in faults.reachable():
             connection = http.client.HTTPConnection(HOST, node.address.client, timeout=TIMEOUT)
             try:
                 connection.request("GET", "/ui/events")
                 reply = connection.getresponse()
-                self._begin(reply.status, "text/event-stream")
-                self.wfile.write(b"retry: 500\n\n")
-                while line := reply.readline():
-                    self.wfile.write(line)
-                return None
+                if not self._begun:
+                    self._begin(reply.status, "text/event-stream")
+                    self.wfile.write(b"retry: 500\n\n")
+                while event := reply.readline() + reply.readline():  # A line of data, and an empty one.
+                    self.wfile.write(event)
+                    if faults.is_in_minority(node) and not all(map(faults.is_in_minority, faults.reachable())):
+                        return True
+                return False
             except (OSError, http.client.HTTPException):
                 if self._begun:
-                    return None
+                    return False
             finally:
                 connection.close()
-        return self._answer(503, b"no member is running: restart or continue one\n")
+        if not self._begun:
+            self._answer(503, b"no member is running: restart or continue one\n")
+        return False
 
     _begun = False
 

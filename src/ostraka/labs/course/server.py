@@ -38,7 +38,8 @@ POLL_INTERVAL: Final = 0.02  # Seconds between two looks of the serving thread f
 class CourseServer(LocalServer):
     """Serves the manual, all labs, and the reader's Raft in this file."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, port: int = 0) -> None:
+        """`port`: 0 takes that of the file's folder. Raises OSError."""
         self.file: Final = file
         self.manual: Final = Manual(self._place_lab)
         self._secret: Final = secrets.token_hex(16)
@@ -50,11 +51,14 @@ class CourseServer(LocalServer):
         self._creating: Final = Lock()  # The grader and the lab ask at once, and neither may read half a file.
         self._has_had_file = os.path.exists(file)
         self._note = ""  # For the next report of the grader.
-        super().__init__()
+        super().__init__(port)
 
     def server_bind(self) -> None:
         """Take the port of this folder, so that open pages and bookmarks outlast a restart. If it is in use, any."""
-        host = self.server_address[0]
+        host, chosen = self.server_address[:2]
+        if chosen:
+            super().server_bind()
+            return
         self.server_address = (host, PORTS[crc32(os.fsencode(self.file.absolute())) % len(PORTS)])
         try:
             super().server_bind()

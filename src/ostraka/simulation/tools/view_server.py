@@ -25,7 +25,7 @@ from ostraka.simulation.tools import sweep
 from ostraka.simulation.tools.sweep import Result
 from ostraka.simulation.tools.trace_formats import html
 from ostraka.simulation.trace import Event
-from ostraka.system.http_server import LoopbackHttpServer
+from ostraka.system.http_server import LoopbackHttpServer, is_own_origin
 
 MAX_PAGES: Final = 6
 """Number of the latest pages that are kept in memory."""
@@ -43,19 +43,14 @@ HEADERS: Final = {
 
 
 class LocalServer(LoopbackHttpServer):
-    """Serves pages on a free port, only to a browser on this machine. The labs use it, too."""
+    """Serves pages only to a browser on this machine. The labs use it, too."""
 
-    def __init__(self) -> None:
-        super().__init__(_Handler)
+    def __init__(self, port: int = 0) -> None:
+        super().__init__(_Handler, port)
 
     @property
     def url(self) -> str:
         return f"http://127.0.0.1:{self.server_port}/"
-
-    @property
-    def hosts(self) -> tuple[str, ...]:
-        """The names under which a browser on this machine reaches the server."""
-        return (f"127.0.0.1:{self.server_port}", f"localhost:{self.server_port}")
 
     def answer(self, path: str, query: dict[str, str]) -> tuple[bytes, str] | None:
         """The body and its media type; None: there is no such page. Raises ValueError if the query is invalid."""
@@ -123,13 +118,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _is_own_request(self) -> bool:
         """False if a page of another origin has sent the request, or reaches this server under another name."""
-        hosts = self.server.hosts
-        origin = self.headers.get("Origin")
-        return (
-            self.headers.get("Host") in hosts
-            and self.headers.get("Sec-Fetch-Site", "none") in ("none", "same-origin")
-            and (origin is None or origin in [f"http://{host}" for host in hosts])
-        )
+        return is_own_origin(self.headers) and self.headers.get("Sec-Fetch-Site", "none") in ("none", "same-origin")
 
     def _respond(self, status: HTTPStatus, body: bytes, kind: str = "text/plain") -> None:
         self.send_response(status)

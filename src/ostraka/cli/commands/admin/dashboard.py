@@ -87,7 +87,7 @@ def dashboard(arguments: Sequence[str]) -> int:
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
-        print_error(ConfigurationError(f"the dashboard can't be served: {error}; check --port"))
+        print_error(ConfigurationError(f"the dashboard can't be served: {error}"))
         return NOT_DONE
     return DONE
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from ostraka import is_compiled
 from ostraka.cli import from_source
+from ostraka.cli.argument_types import integer
 from ostraka.cli.interrupts import interrupted_once
 from ostraka.labs.course.server import CourseServer
 
@@ -27,13 +28,17 @@ The rest of the manual is there, too: add a page that a message names, such as d
 
 def learn(arguments: Sequence[str]) -> int:
     """Run `ostraka learn`. Returns the exit code."""
-    argparse.ArgumentParser(
+    parser = argparse.ArgumentParser(
         prog="ostraka learn", description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
-    ).parse_args(arguments)
+    )
+    parser.add_argument(
+        "--port", type=integer(0, 65535), default=0, help="port at 127.0.0.1; default: one that depends on the folder"
+    )
+    options = parser.parse_args(arguments)
     if is_compiled():
-        return from_source.run(["learn"])
+        return from_source.run(["learn", *arguments])
     try:
-        server = CourseServer(FILE)
+        server = CourseServer(FILE, options.port)
     except OSError as error:
         print(f"ostraka learn: {error}", file=sys.stderr)
         return 1

@@ -126,3 +126,42 @@ def test_a_lost_login_clears_the_view_also_during_an_edit(url, ada, browser, mon
     browser.wait_for("Log in to see this.", without="launch")
     assert user_of(browser) == "" and browser.evaluate("document.querySelectorAll('textarea').length") == 0
     browser.evaluate("localStorage.clear()")
+
+
+def test_typed_text_returns_with_its_user_and_overwrites_nothing(url, ada, browser, monkeypatch):
+    def type_and_lose_the_login():
+        browser.evaluate("view.querySelector('details').open = true; view.querySelector('textarea').value = 'mine'")
+        set_password(monkeypatch, "user passwd ada")
+        browser.wait_for("Log in to see this.")
+
+    def typed():
+        return browser.evaluate("view.querySelector('textarea').value")
+
+    assert run("put team/draft first") == 0
+    log_in_as_ada(browser, url)
+    browser.open(f"{url}#/key/team%2Fdraft", ["first"])
+    type_and_lose_the_login()
+    assert run("put team/draft theirs") == 0
+    browser.evaluate("dialog.querySelector('[name=user]').select()")
+    browser.type("ada", "\t", "secret", "\r")
+    browser.wait_for("Log out", "History")
+    assert typed() == "mine"
+    browser.click("Save")
+    browser.wait_for("Nothing was done, because the key has changed")
+    type_and_lose_the_login()
+    browser.click("Log in with the certificate")
+    browser.wait_for("root", "History")
+    assert typed() == "theirs", "another user does not get the text"
+    browser.evaluate("localStorage.clear()")
+
+
+def test_a_changed_permission_needs_no_new_login(url, ada, browser):
+    refusal = "You have no permission to change this key."
+    assert run("put notice open") == run("role grant-permission team read notice") == 0
+    log_in_as_ada(browser, url)
+    browser.open(f"{url}#/key/notice", ["open", refusal])
+    assert run("role grant-permission team readwrite notice") == 0
+    browser.wait_for("ada", "History", without=refusal)
+    assert run("role grant-permission team read notice") == 0
+    browser.wait_for("ada", refusal)
+    browser.evaluate("localStorage.clear(); sessionStorage.clear()")

@@ -125,7 +125,8 @@ def test_events_describe_all_members(base: str) -> None:
 def test_the_page_appears_also_if_the_member_does_not_know_the_cluster_yet(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has just joined, and waits for its first state."""
     group, sent = SimpleNamespace(leader=0, byzantine=False), []
-    member: Any = SimpleNamespace(id=2, on_stop=[], access=SimpleNamespace(enabled=False), group=group)
+    member: Any = SimpleNamespace(id=2, on_stop=[], group=group)
+    member.access = SimpleNamespace(enabled=False, state=SimpleNamespace(revision=0))
     member.is_stopping = False
     monkeypatch.setattr(application, "node_statuses", lambda member, for_root: [])
 

@@ -101,7 +101,9 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     down = [node for node in nodes if not node.health and node.id not in heard | waiting]
     reported = [finding for node in nodes for finding in node.findings]
     is_pbft = any(node.health and node.health.tolerated_faults for node in nodes)
-    down_findings = [_down(node, is_pbft) for node in down]
+    left = [node for node in running if node.votes]
+    has_quorum = len(left) >= _quorum(sum(node.votes for node in nodes), left)
+    down_findings = [_down(node, is_pbft, has_quorum) for node in down]
     locations: dict[Finding, set[str]] = {}
     for finding in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
         locations.setdefault(replace(finding, where=()), set()).update(finding.where)
@@ -132,10 +134,10 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 
 
-def _down(node: NodeStatus, is_pbft: bool) -> Finding:
+def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool) -> Finding:
     if not node.name:
         what = "this member has not started yet, or has stopped before it could join"
-        return Finding("down", what, "start it, or remove it", where=(node.id,))
+        return Finding("down", what, "start it, or remove it" if has_quorum else "start it", where=(node.id,))
     if is_pbft:
         repair = "run `ostraka member replace`"
     elif node.is_member:
@@ -145,7 +147,9 @@ def _down(node: NodeStatus, is_pbft: bool) -> Finding:
         )
     else:
         repair = "run `ostraka node remove NAME`, and start it with an empty data directory"
-    advice = f"check the process, its machine and the network; if its disk is lost, {repair}"
+    advice = "check the process, its machine and the network"
+    if has_quorum:  # Otherwise the answering node may be the one that is cut off, and no repair could work.
+        advice = f"{advice}; if its disk is lost, {repair}"
     return Finding("down", "down, or unreachable", advice, where=(node.name,))
 
 

@@ -41,6 +41,7 @@ from ostraka.transport.http2.server import Router
 INTERVAL: Final = 2.0  # Seconds between two events.
 TIMEOUT: Final = 2.0  # Seconds in which a node must answer.
 MAX_REQUEST_BYTES: Final = 64 << 10  # Maximum size of a request for one of the `READERS`.
+FIRST_ANSWER_TIMEOUT: Final = 0.5  # Seconds that an event waits before it first shows a node as down.
 MAX_PAGES: Final = 64  # Maximum number of open pages. Each holds one of the member's HTTP/1.1 connections.
 
 Reader = Callable[[Tree, Any], Awaitable[msgspec.Struct]]
@@ -61,6 +62,7 @@ class Overview(msgspec.Struct):
     members: list[NodeStatus]  # Also the data nodes.
     unanswered: list[str]  # The nodes that this one does not hear, and has asked in vain.
     has_users: bool  # True if users are enabled.
+    auth_revision: int  # It changes with the users and their permissions.
     findings: list[Finding]  # With users, they lack the details, since events need no login.
 
 
@@ -164,15 +166,17 @@ class Dashboard:
             queue.put_nowait(event)
 
     async def _collect(self) -> None:
-        """Send events until no page is open. No event waits for another node."""
+        """Send events until no page is open."""
         member = self._member
         try:
             while self._pages and not member.is_stopping:
+                if first_answers := self._ask_unheard(self._nodes(for_root=False)):
+                    await asyncio.wait(first_answers, timeout=FIRST_ANSWER_TIMEOUT)
                 has_users = member.access.enabled
                 nodes, ids = self._nodes(for_root=not has_users), (f"{member.id:x}", f"{member.group.leader:x}")
-                self._ask_unheard(nodes)
                 unanswered = [node for node, health in self._answers.items() if health is None]
-                self._last = msgspec.json.encode(Overview(*ids, nodes, unanswered, has_users, find(nodes)))
+                overview = Overview(*ids, nodes, unanswered, has_users, member.access.state.revision, find(nodes))
+                self._last = msgspec.json.encode(overview)
                 self._publish(self._last)
                 await asyncio.sleep(INTERVAL)
         finally:
@@ -189,12 +193,17 @@ class Dashboard:
             node.health = node.health or self._answers.get(node.id)
         return nodes
 
-    def _ask_unheard(self, nodes: Sequence[NodeStatus]) -> None:
+    def _ask_unheard(self, nodes: Sequence[NodeStatus]) -> list[asyncio.Future[Health | None]]:
+        """Ask the nodes that this one does not hear. Returns the requests to those that it has not asked before."""
+        first_answers = []
         for node in nodes:
             if node.name and (node.health is None or node.id in self._answers) and node.id not in self._asking:
                 self._asking.add(node.id)
                 asked = asyncio.get_running_loop().run_in_executor(self._threads, self._access.health, node)
                 asked.add_done_callback(partial(self._answered, node.id))
+                if node.id not in self._answers:
+                    first_answers.append(asked)
+        return first_answers
 
     def _answered(self, node: str, reply: asyncio.Future[Health | None]) -> None:
         self._asking.discard(node)

@@ -91,3 +91,9 @@ def test_the_repair_of_the_quorum_comes_before_advice_that_needs_it(sides):
 def test_equal_problems_of_nodes_are_one_finding():
     warnings = found(cluster("ab", "ab", led="ab"), has_slow_disk=True, is_overloaded=True)[1].splitlines()
     assert [each.split(": ")[:2] for each in warnings] == [["a, b", "slow disk"], ["a, b", "overload"]]
+
+
+def test_only_a_quorum_advises_to_replace_a_node():
+    outage, down = find(cluster("abc", "a"))
+    assert "ostraka recover" in outage.advice and down.advice == "check the process, its machine and the network"
+    assert "member remove" in find(cluster("abc", "ab", led="ab"))[0].advice

@@ -2,18 +2,21 @@
 
 import asyncio
 import logging
+from unittest.mock import MagicMock
 
 import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Load, Sample
+from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES, Event, Health, Load, Sample
 from ostraka.client import AsyncClient
-from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.server.basics import records
-from ostraka.server.basics.records import MAX_EVENTS, Records, Report
+from ostraka.server.basics.config import Retention
+from ostraka.server.basics.records import MAX_EVENTS, Details, Records, Report
 from ostraka.server.monitoring.denials import SECRET_KEYS_TIME
 from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.ranges import Ranges, range_changes
 from ostraka.server.monitoring.sampling import Sampler, Threshold
@@ -36,6 +39,22 @@ def test_equal_events_of_different_nodes_are_one():
     for node, times in ((1, (1, 5)), (2, (2, 900)), (1, (1, 5))):
         known.of[node].add(Report(events=[event(time) for time in times]))
     assert [(each.time, each.nodes) for each in known.events()] == [(1, ["1", "2"]), (5, ["1", "2"])]
+
+
+def test_a_report_that_a_broken_link_has_held_back_gives_only_its_events():
+    member = MagicMock(records=Records(str))
+    peers, record = Peers(member, None, lambda: 60 * SECOND), member.records.of[2]
+
+    def receive(sent_at):
+        report = Report(Health(), [event(sent_at)], details=Details(sent_at, (), {}, Retention()))
+        peers._add_report(2, wire.Report(DEFAULT_GROUP, msgspec.msgpack.encode(report)))
+
+    peers.links[2] = False
+    receive(sent_at=5)
+    assert record.events and not (record.health or record.details or record.clock_offsets)
+    peers.links[2] = True
+    receive(sent_at=60)
+    assert record.health and list(record.clock_offsets) == [0]
 
 
 def test_joined_samples_keep_their_peaks(monkeypatch):

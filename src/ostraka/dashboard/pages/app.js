@@ -20,12 +20,13 @@ const ownNode = () => overview?.members.find((each) => each.id === overview.memb
 const hasLeader = () => ownNode()?.health?.has_leader === true;
 let isLost = false; // True while the member of this page does not answer.
 let losses = 0; // The number of lost connections.
-const connectionState = () => [losses, overview?.member, overview?.leader, hasLeader(), overview?.has_users].join();
+const connectionState = () => [losses, overview?.member, overview?.leader, hasLeader(), overview?.has_users, overview?.auth_revision].join();
 const dataState = () => [ownNode()?.health?.applied, ownNode()?.health?.revision, newest()].join(); // Permissions have no revision.
 
 let drawing = 0; // The number of the last drawing.
 let drawnConnection, drawnData; // Those states at its beginning.
-let drawnToken = currentLogin().token;
+let drawnLogin = currentLogin();
+let draft; // A view with typed text whose login has ended: { user, content, currentAt }. Only that user gets it back.
 let drawnHash = location.hash; // The URL of the view on the screen.
 let isLoading = false; // True from the choice of a view until it appears.
 let idleAt = 0; // The time from which changed data is drawn again. Infinity: a drawing is under way.
@@ -88,7 +89,7 @@ async function draw(again = false) {
   }
   if (number !== drawing) return;
   idleAt = failure ? 0 : performance.now() + pauseAfter(name, began);
-  if (failure?.needsLogin && !again && !dialog.open) askForLogin(failure.message);
+  if (failure?.needsLogin && !again && !dialog.open) askForLogin(draft ? "Your login has ended. Log in again to get your text back." : failure.message);
   if (failure && !failure.isForbidden && !failure.needsLogin) markOutdated(); // The member would report repeated denials.
   if (again && isInUse()) return markOutdated();
   replaceView(content, again);
@@ -97,9 +98,10 @@ async function draw(again = false) {
   showAge();
 }
 
+const hasTypedText = () => [...view.querySelectorAll("input, textarea")].some((each) => each.value !== each.defaultValue);
+
 // True if a new view would take away the user's input, or the answer to it.
-const isInUse = () => [...view.querySelectorAll("input, textarea")].some((each) => each.value !== each.defaultValue)
-  || document.activeElement.matches("select") || view.querySelector("fieldset:disabled, details [role=alert]:not(:empty)") !== null;
+const isInUse = () => hasTypedText() || document.activeElement.matches("select") || view.querySelector("fieldset:disabled, details [role=alert]:not(:empty)") !== null;
 
 function replaceView(content, again) {
   const controls = () => [...view.querySelectorAll("a, button, input, select, textarea, summary")];
@@ -161,6 +163,7 @@ dialog.addEventListener("close", async () => {
 account.addEventListener("click", () => {
   if (!isLoggedIn()) return askForLogin("");
   logout();
+  view.replaceChildren(); // A logout keeps no draft.
   show(overview);
 });
 
@@ -170,12 +173,24 @@ function showLogin(hasUsers) {
   document.getElementById("user").textContent = hasUsers ? user : "";
   account.textContent = token ? "Log out" : "Log in";
   account.hidden = !hasUsers;
-  if (token === drawnToken) return;
-  drawnToken = token;
+  if (token === drawnLogin.token) return;
+  if (drawnLogin.token && hasTypedText()) draft = { user: drawnLogin.user, content: [...view.children], currentAt };
+  drawnLogin = currentLogin();
   permissions.clear();
   monitoring.clear();
   view.replaceChildren();
-  draw();
+  const isRestored = draft?.user === user;
+  if (isRestored) restoreDraft();
+  if (token) draft = undefined;
+  draw(isRestored);
+}
+
+// Show the same form again, and not its text in a new one. So saving still fails if the key has changed meanwhile.
+function restoreDraft() {
+  view.replaceChildren(...draft.content);
+  for (const refusal of view.querySelectorAll("[role=alert]")) if (/log in/i.test(refusal.textContent)) refusal.textContent = "";
+  currentAt = draft.currentAt;
+  isLoading = false;
 }
 
 // Show the state of the cluster around the view.
@@ -234,6 +249,7 @@ document.addEventListener("visibilitychange", listen);
 addEventListener("pageshow", listen);
 addEventListener("pagehide", () => events?.close());
 addEventListener("hashchange", () => {
+  draft = undefined;
   if (overview) showProblems(overview, isLost);
   draw();
 });

@@ -18,12 +18,15 @@ const REFUSALS = [ // The server's texts, and what the page says instead.
   [/invalid auth token/, "Your login has expired: log in again."],
   [/authentication failed/, "The user or the password is wrong."],
   [/permission denied/, "You have no permission for this."],
+  [/etcdserver: no leader/, "This needs a majority of the members, but this member has no leader. If that lasts, see the view Cluster."],
+  [/etcdserver: leader changed/, "The leader has changed during the request."],
+  [/etcdserver: request timed out|context deadline exceeded/, "The request has timed out, perhaps because no majority of the members answers. If that lasts, see the view Cluster."],
 ];
 
 class Refused extends Error {
   constructor(status, code, text) {
     super(REFUSALS.find(([pattern]) => pattern.test(text))?.[1] ?? text);
-    this.isNotExecuted = status < 500 && status !== 408 && status !== 499; // The others include timeouts.
+    this.isNotExecuted = (status < 500 && status !== 408 && status !== 499) || /etcdserver: no leader/.test(text); // The others include timeouts.
     this.isForbidden = /permission denied/.test(text);
     this.needsLogin = code === 16 || /user name is empty|invalid auth token/.test(text);
   }
@@ -83,21 +86,21 @@ function loginWithCertificate() {
   localStorage.removeItem(LOGGED_OUT);
 }
 
-const permissions = new Map(); // By keyspace and key, for the present user.
+const permissions = new Map(); // By the revision of the permissions, keyspace and key, for the present user.
 
 // False if the user may not change this key. The member checks the permissions for all of a transaction, but this one
 // never puts: no version is negative.
 async function mayChange(key, keyspace) {
   if (!isLoggedIn()) return true;
-  const place = `${keyspace}/${key}`;
-  if (!permissions.has(place)) {
+  const place = `${overview?.auth_revision}/${keyspace}/${key}`;
+  if (!permissions.has(place) && hasLeader()) {
     const request = {
       compare: [{ key: toBase64(key), target: "VERSION", result: "LESS", version: "0" }],
       success: [{ request_put: { key: toBase64(key) } }],
     };
     permissions.set(place, await call("kv/txn", request, keyspace).then(() => true, (error) => !error.isForbidden));
   }
-  return permissions.get(place);
+  return permissions.get(place) ?? true;
 }
 
 // Keys and values are bytes. Here they are strings with a character for each byte, so that they can be compared.

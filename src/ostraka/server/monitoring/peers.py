@@ -52,9 +52,13 @@ class Peers:
         except RecursionError:
             raise msgspec.DecodeError("the report is nested too deeply") from None
         record = self._member.records.of[sender]
-        record.add(report)
-        if report.details is not None:
-            record.clock_offsets.append(report.details.clock - self._wall_clock() / SECOND)
+        if self.links.get(sender) is False:
+            # The broken link may have held this report back. Its events are still true, but its state may be old.
+            record.add(replace(report, health=None, details=None, findings=None))
+        else:
+            record.add(report)
+            if report.details is not None:
+                record.clock_offsets.append(report.details.clock - self._wall_clock() / SECOND)
         for observe in self.on_report:
             observe(sender, report)
 

@@ -128,9 +128,7 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
         yield from (sources and sources[0].findings) or ()
         return
     if nodes and not member.host.suspension:  # A suspended node has no links.
-        links = (member.records.of[member.id].health or Health()).links
-        unheard = [int(peer, 16) for peer, works in links.items() if not works]
-        yield from problems(member.keyspaces.placer.overview(), unheard)
+        yield from _placement(member)
     yield from _automatic_restore(member)
     yield from _different_settings(records)
     yield from _different_clocks(records)
@@ -139,6 +137,22 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
             key = repr(load.key[:MAX_SHOWN_KEY].decode(errors="replace")) if load.key else "the first key"
             what = f"hot range: in the keyspace {load.keyspace}, the range from {key} gets much more load than others"
             yield Finding("hot_range", what, "split it and move a part with `ostraka keyspace`, or spread the keys")
+
+
+def _placement(member: Member) -> list[Finding]:
+    """The problems of the placement. A member that hears no majority names only the requests that fail for it.
+
+    It gives no advice about other nodes, since they may be well, and it may be the one that is cut off.
+    """
+    links = (member.records.of[member.id].health or Health()).links
+    unheard = [int(peer, 16) for peer, works in links.items() if not works]
+    overview, voters = member.keyspaces.placer.overview(), member.group.meta.members.voters
+    findings = list(problems(overview, unheard))
+    heard = {member.id, *overview.alive(voters)}.intersection(voters).difference(unheard)
+    if 2 * len(heard) > len(voters):
+        return findings
+    advice = "the answering member hears no majority, and may be cut off: solve this first, or ask another member"
+    return [replace(finding, advice=advice) for finding in findings if finding.outage]
 
 
 def _automatic_restore(member: Member) -> Iterator[Finding]:

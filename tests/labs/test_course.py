@@ -10,7 +10,6 @@ from functools import cache, partial
 from html.parser import HTMLParser
 from http.client import HTTPConnection
 from pathlib import Path
-from threading import Thread
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
@@ -22,14 +21,13 @@ from ostraka import labs
 from ostraka.harness.cluster import SERVE
 from ostraka.labs.course.manual import LESSONS
 from ostraka.labs.course.server import CourseServer
+from tests.labs.lesson_pages import FRAME, VERDICT, await_lab, serving
 from tests.labs.raft.variants import FIRST_VOTE, MUTANTS, SOLUTION, changed
 from tests.process.recorder import until
 
 pytestmark = [pytest.mark.medium, pytest.mark.real("sockets, processes and a browser")]
 
 FIRST, *_, LAST = LESSONS
-FRAME = "document.querySelector('.lab iframe').contentWindow"
-VERDICT = "document.querySelector('pre#grader:is(.passed, .failed)')?.textContent"
 
 
 class Page(HTMLParser):
@@ -50,18 +48,6 @@ class Page(HTMLParser):
             self.links.append(attributes["href"])
         elif tag == "a":
             self.left_out.append(attributes["title"].split()[0])
-
-
-@contextmanager
-def serving(file):
-    with CourseServer(file) as server:
-        thread = Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
-            thread.join()
 
 
 @pytest.fixture(scope="module")
@@ -196,11 +182,6 @@ def open_last_lesson(browser, url, in_lab):
     await_lab(browser, in_lab)
     until(lambda: browser.evaluate(VERDICT), "the grader has ended")
     return browser.evaluate(VERDICT)
-
-
-def await_lab(browser, text):
-    browser.evaluate("document.querySelector('.lab iframe').scrollIntoView()")
-    until(lambda: text in (browser.evaluate(f"{FRAME}.document.body.innerText") or ""), f"the lab shows {text}")
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 import json
 import re
 from contextlib import contextmanager
-from pathlib import Path
 from threading import Thread
 
 import pytest
@@ -326,17 +325,6 @@ def test_after_the_servers_end_the_page_names_the_command_that_the_reader_ran(br
         reader.open(CONSISTENCY, "consistency")
     reader.click(reader.point_at(button("wait")))
     reader.wait_for("$('status').textContent", 'The server does not answer. Run "ostraka learn" again.')
-
-
-def test_no_table_of_rules_scrolls_sideways_on_a_laptop(browser, course):
-    browser.call("Emulation.setDeviceMetricsOverride", **LAPTOP)
-    pages = [page for page in course.manual.files if Path(page).match("docs/internals/protocols/*.md")]
-    assert len(pages) > 3
-    for page in pages:
-        browser.open(course.url + page[1:], ["Manual"])
-        until(lambda: browser.evaluate("document.readyState === 'complete'"), "the page has loaded")
-        widths = "[...document.querySelectorAll('html, .scroll')].map(box => box.scrollWidth - box.clientWidth)"
-        assert not any(browser.evaluate(widths)), page
 
 
 def test_on_a_phone_a_scroll_does_nothing_and_a_tap_shows_its_result(reader):

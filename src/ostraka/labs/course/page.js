@@ -21,26 +21,48 @@ addEventListener("click", event => {
   frame.focus({ preventScroll: true });
 });
 
+const element = (tag, ...content) => {
+  const made = document.createElement(tag);
+  made.append(...content);
+  return made;
+};
+const withCode = text => text.split(/`([^`\n]+)`/).map((part, k) => k % 2 ? element("code", part) : part);
+
+// If a lab can't start, the server answers with the reason, as plain text. That takes the place of the frame.
+document.addEventListener("load", ({ target: frame }) => {
+  const page = frame.contentDocument;
+  if (page?.contentType !== "text/plain") return;
+  frame.style.height = 0;
+  frame.after(element("p", ...withCode(page.body.textContent)));
+}, { capture: true });
+
 async function grade(box) {
   const ask = async part => {
     const answer = await fetch(`${box.dataset.address}/${part}`).catch(() => null);
     if (!answer?.ok) throw new Error(answer ? await answer.text() : 'The server does not answer. Run "ostraka learn" again.');
     return answer.json();
   };
+  // The box has its previous height until the verdict. Otherwise a reload would restore the reader's place too far down.
+  box.style.minHeight = history.state?.graderHeight ?? "";
   try {
     box.className = "running";
     const number = await ask("start"), prints = document.getElementById("prints");
+    let shown = { report: "", prints: "" };
     while (box.className === "running") {
       await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL));
       const progress = await ask(`progress?number=${number}`);
-      for (const [element, text] of [[box, progress.report], [prints, progress.prints]])
-        if (element.textContent !== text) element.textContent = text;  // Otherwise the reader's selection would be lost.
+      // Only what has changed is replaced. Otherwise the reader's selection would be lost.
+      if (progress.report !== shown.report) box.replaceChildren(...withCode(progress.report));
+      if (progress.prints !== shown.prints) prints.textContent = progress.prints;
+      shown = progress;
       prints.hidden = !progress.prints;
       if (progress.passed !== null) box.className = progress.passed ? "passed" : "failed";
     }
   } catch (error) {
-    box.textContent = error.message;
+    box.replaceChildren(...withCode(error.message));
     box.className = "failed";
   }
+  box.style.minHeight = "";
+  history.replaceState({ graderHeight: `${box.offsetHeight}px` }, "");
 }
 addEventListener("DOMContentLoaded", () => document.querySelectorAll("pre#grader").forEach(grade));

@@ -5,7 +5,7 @@ let ownActions = [];  // The last steps are the results of these actions.
 let shownClip = null, shownPart = 0, animation = 0;
 let request = null;  // The query that waits for the server's answer.
 const lessonLength = () => steps.length - ownActions.length;
-const withCode = text => text.split("`").map((part, k) => k % 2 ? html("code", "", part) : part);
+const withCode = text => text.split(/`([^`\n]+)`/).map((part, k) => k % 2 ? html("code", "", part) : part);
 const button = (text, onclick, attributes = {}) => Object.assign(html("button", attributes, text), { onclick });
 const isRepeatedClick = event => event.detail > 1;  // The first click may have moved another target under the pointer.
 
@@ -41,7 +41,12 @@ function showFailure(failure) {  // The reader's mistake. The lines after its se
   $("failure").hidden = !failure;
   if (!failure) return;
   const [sentence, ...lines] = failure.what.split("\n");
-  $("failure").replaceChildren(html("h2", "", `✕ ${sentence}`), html("pre", "", lines.join("\n")), html("p", "", failure.rule, failure.paper && ` (${failure.paper})`));
+  $("failure").replaceChildren(html("h2", "", withCode(`✕ ${sentence}`)), html("pre", "", lines.join("\n")),
+    html("p", "", withCode(failure.rule ?? ""), failure.paper && ` (${failure.paper})`));
+}
+function revealFailure() {  // A reload keeps the reader's place. If that is in the lab, but below the mistake, go up to it.
+  const frame = frameElement?.getBoundingClientRect();
+  if (frame?.bottom > 0 && frame.top + $("failure").offsetTop < 0) $("failure").scrollIntoView();
 }
 const isNumbered = k => lessonLength() <= MAX_STEP_BUTTONS || k === 0 || k >= lessonLength() - 1 || Math.abs(k - position) < MAX_STEP_BUTTONS / 4;
 
@@ -63,7 +68,7 @@ function showStep(wanted, plays = false) {
 function showRun(name, wanted = 0) {
   exercise = name; steps = lab.runs[name]; ownActions = []; request = null;
   const { removed, question } = lab.exercises[name] || {};
-  $("introduction").replaceChildren(...name ? [html("b", "bad", `Switched off: ${removed}. `), question] : [lab.introduction]);
+  $("introduction").replaceChildren(...name ? [html("b", "bad", `Switched off: ${removed}. `), ...withCode(question)] : withCode(lab.introduction));
   replaceButtons($("runs"), ...Object.keys(lab.runs).map(each => button(each ? `Break a rule: ${each}` : "Lesson", () => showRun(each),
     { "aria-pressed": each === name, title: lab.exercises[each]?.removed || "" })));
   showStep(steps[wanted] ? wanted : 0);
@@ -94,7 +99,7 @@ async function act(action) {  // Continue from the end of the shown step.
   const step = Math.min(position + 1, lessonLength());
   if (!await continueRun(step, [...ownActions.slice(0, position + 1 - step), action])) return;
   showStep(steps.length - 1, true);
-  for (const id of ["stage", "lesson"]) $(id).scrollIntoView({ block: "nearest" });  // If both don't fit, the text wins.
+  for (const id of ["stage", "lesson", "failure"]) $(id).scrollIntoView({ block: "nearest" });  // If they don't fit, the later one wins.
 }
 async function continueRun(step, actions) {  // Replace the steps after this one by the results of actions. False if it has not.
   const query = request = { exercise, step, actions };
@@ -103,10 +108,10 @@ async function continueRun(step, actions) {  // Replace the steps after this one
   if (request !== query) return false;  // The learner has chosen another run meanwhile.
   request = null;
   if (result instanceof Error) {
-    $("status").replaceChildren(html("b", "bad", result.message));
+    $("status").replaceChildren(html("b", "bad", withCode(result.message)));
     return false;
   }
-  steps = result; ownActions = actions;
+  steps = result; ownActions = actions.slice(0, steps.length - step);  // A mistake of the reader ends the run early.
   return true;
 }
 async function fetchSteps(query) {
@@ -124,13 +129,19 @@ async function fetchSteps(query) {
 }
 
 function showTrace() {  // The simulator's viewer, at the present step.
+  pauseAt(shownPart);  // A clip changes the page's height, which would move the dialog.
   const page = new DOMParser().parseFromString(lab.viewer, "text/html"), traces = steps.map(step => step.trace);
   page.getElementById("trace").textContent = traces.join("").replaceAll("<", "\\u003c");
   const event = traces.slice(0, position + 1).join("").split("\n").length - 2, at = steps[position].explained.at / 1e9;
   const span = Math.max(.002, at - shownClip.states[0].at / 1e9), view = new URLSearchParams({ event, from: at - span, to: at + span / 4 });
   URL.revokeObjectURL($("viewer").src.split("#")[0]);
-  $("viewer").src = `${URL.createObjectURL(new Blob(["<!doctype html>", page.documentElement.outerHTML], { type: "text/html" }))}#${view}`;
+  const src = `${URL.createObjectURL(new Blob(["<!doctype html>", page.documentElement.outerHTML], { type: "text/html" }))}#${view}`;
+  $("viewer").replaceWith(html("iframe", { id: "viewer", title: $("viewer").title, src }));  // A frame's second URL would enter the browser's history.
   $("trace").showModal();
+  if (!frameElement) return;
+  // The frame of a lab may be higher than the screen. The dialog lies at its end.
+  $("trace").style.maxHeight = `${parent.innerHeight - 16}px`;
+  frameElement.scrollIntoView({ block: "end" });
 }
 
 // The URL names the shown step: #two-votes/2, or #/5 in the lesson. #/6/4/wait,heal is step 6, with two actions after step 4.
@@ -154,6 +165,7 @@ async function readUrl(hash) {
   if (!actions || position !== step - 1) return;
   writeUrl(hash);  // Another reload may come before the answer.
   if (await continueRun(position + 1, actions.replaceAll("+", " ").split(","))) showStep(steps[number - 1] ? number - 1 : steps.length - 1);
+  revealFailure();
 }
 
 $("back").onclick = () => showStep(position - 1);
@@ -180,3 +192,6 @@ if (lab.failure) {  // The reader's file does not load.
   document.querySelector("main").hidden = true;
 } else if (lab.runs[""].at(-1).failure && isOwnRaft) showRun("", lab.runs[""].length - 1);
 else readUrl(frameStorage()?.getItem(storageKey) ?? location.hash);
+revealFailure();
+if (frameElement) parent.addEventListener("pageshow", () => requestAnimationFrame(revealFailure), { once: true });  // The browser may restore the place only then.
+if (isOwnRaft && !frameElement) history.scrollRestoration = "manual";  // Without a lesson around it, begin at the mistake.

@@ -193,6 +193,7 @@ def first_page(file: Path, source: bytes, parent: Parent) -> str:
 def steps_after(file: Path, source: bytes, version: str, step: int, actions: list[str], parent: Parent) -> bytes:
     """Repeat the run of a page silently, and take its last action. Returns all steps.
 
+    After an edit of the file, an earlier action may meet a mistake. The run then ends there.
     No run is kept, since several tabs may show different ones.
     """
     with silenced():
@@ -204,10 +205,15 @@ def steps_after(file: Path, source: bytes, version: str, step: int, actions: lis
             raise ValueError("This page shows an earlier version of your file. Reload it.")
         run.follow(step)
         for action in actions[:-1]:
-            run.act(action)
+            _act_unless_failed(run, action)
     with closing(run), without_breakpoints():
-        run.act(actions[-1])
+        _act_unless_failed(run, actions[-1])
     return msgspec.json.encode(run.steps)
+
+
+def _act_unless_failed(run: LabRun, action: str) -> None:
+    if not any(step.failure for step in run.steps):
+        run.act(action)
 
 
 def _start(file: Path, source: bytes) -> LabRun:

@@ -57,7 +57,7 @@ function showLesson() {
   if (!lessons.length) return;
   const place = lessonAt(), lesson = lessons[place];
   $("step").textContent = `Step ${place + 1} of ${lessons.length}`;
-  $("lesson-text").textContent = lesson.text.split(" Look at ")[0];  // The rest is about the picture of the lab.
+  $("lesson-text").textContent = describe(lesson).split(" Look at ")[0];  // The rest is about the picture of the lab.
   $("lesson-source").textContent = [lesson.node ? named(lesson.node) : "", lesson.paper, lesson.function].filter(Boolean).join(" · ");
   $("lesson-back").disabled = place === 0; $("lesson-next").disabled = place === lessons.length - 1;
 }

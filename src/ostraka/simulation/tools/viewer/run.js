@@ -14,7 +14,8 @@ const linkNames = e => e.links.map(([a, b]) => `${named(a)}→${named(b)}`).join
 function describe(e) {
   switch (e.event) {
     case "run": return e.seed < 0 ? "recorded" : `seed ${e.seed}`;
-    case "note": case "explained": return e.text;
+    case "note": return e.text;
+    case "explained": return e.text.replaceAll("`", "");  // They mark code for the lab's page.
     case "sent": return `${named(e.sender)} → ${named(e.to)}  ${e.message} ${e.fields}`;
     case "arrived": return `${named(e.to)} ← ${named(e.sender)}  ${e.message}`;
     case "lost": return `${named(e.sender)} × ${named(e.to)}  ${e.message}: ${e.why}`;

@@ -79,8 +79,10 @@ def test_a_node_drains_only_if_enough_machines_are_left():
     assert "too few machines" in world.drain("n101")[1]
     world.drain(f"{OTHER:x}", cancel=True)
     assert world.drain("n101").id == 101
-    world.silent.add(OTHER)
-    assert "no other node can take group 2 of placed (b2 does not answer)" in world.findings()[0].what
+    world.execute(c.AddNode(c.Node(104, "n104", (), (), "z104", 104)))
+    assert world.drain(f"{OTHER:x}").id == OTHER
+    world.silent.add(104)
+    assert "no other node can take group 2 of placed (n104 does not answer)" in world.findings()[0].what
     assert [each.name for each in world.listed().nodes if each.obstacle] == ["n101"]
 
 

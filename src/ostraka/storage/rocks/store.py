@@ -93,9 +93,7 @@ class RocksReader:
         return value
 
     def _cursor(self, family: Any, end: bytes | None) -> _Cursor:
-        empty = self._empty if family is self._families.common else None
-        # A scan of the history, as in a compaction, reads each block once. It must not evict the blocks of other reads.
-        return _Cursor(family, self._deleted, end, empty, fills_cache=family is not self._families.history)
+        return _Cursor(family, self._deleted, end, self._empty if family is self._families.common else None)
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         families = self._families.between(start, stop)
@@ -388,12 +386,7 @@ class _Cursor:
     """An iterator of RocksDB. It shows the rows as of its creation, and several scans can take turns with it."""
 
     def __init__(
-        self,
-        family: Any,
-        deleted: DeletedRows,
-        end: bytes | None = None,
-        empty: EmptyRanges | None = None,
-        fills_cache: bool = True,
+        self, family: Any, deleted: DeletedRows, end: bytes | None = None, empty: EmptyRanges | None = None
     ) -> None:
         """`end`: the key at which all scans end. Without it, a scan also skips all deleted rows that follow its end."""
         self._family: Final = family
@@ -401,8 +394,7 @@ class _Cursor:
         self._empty: Final = empty
         self._version: Final = 0 if empty is None else empty.version
         self._end: Final = end  # RocksDB points into these bytes, and rocksdict does not keep them alive.
-        options: Any = rocksdict.ReadOptions()  # rocksdict's stub declares `fill_cache` without its parameter.
-        options.fill_cache(fills_cache)
+        options = rocksdict.ReadOptions()
         # Otherwise the event loop deletes the files that a compaction has replaced during the scan: 0.2 s for 300 MB.
         options.set_background_purge_on_iterator_cleanup(True)
         if end is not None:

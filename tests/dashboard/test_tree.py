@@ -14,7 +14,7 @@ from ostraka.dashboard import rows, tree
 from ostraka.dashboard.application import Dashboard, Reader
 from ostraka.dashboard.tree import LeasedRequest, Level, LevelRequest, Refused, Tree
 from tests.server.scripted import World
-from tests.server.users import READ, enable, grant, log_in
+from tests.server.users import READ, administer, enable, grant, log_in
 
 KEYS = ("/app/a", "/app/b/1", "/app/b/2", "/app/c", "/secret/x/1", "/secret/y/1", "/secret/z", "b", "top")
 
@@ -101,6 +101,25 @@ def test_the_search_for_collections_goes_on_where_it_ended(world: World, monkeyp
     assert len(pages) > 2 and [name for page in pages for name in page.names] == [b"/app", b"c", b"z"]
 
 
+def rows_of(world: World, schema: bytes, *key: str) -> rows.Rows:
+    world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"c/@schema", value=schema))
+    return read(world, rows.list_rows, rows.RowsRequest(b"c", list(key)))
+
+
+def test_an_odd_schema_or_search_gets_an_explanation(world: World) -> None:
+    deep = "[" * 50_000
+    for schema in (b"", b'{"key": [{"name": "\xff"}]}', b'{"key": [{"name": "id", "default": %b' % deep.encode()):
+        assert "is damaged" in rows_of(world, schema).error
+    assert rows_of(world, b'{"key": [{"name": "id"}]}', deep).error.endswith("at most 2048 bytes")
+
+
+def test_a_search_by_many_fields_is_refused_at_once(world: World) -> None:
+    """Each "1" may be a text or a number, so each field doubles the reads."""
+    count = rows.MAX_SEARCHED_FIELDS + 1
+    schema = b'{"key": [%b]}' % b",".join(b'{"name": "f%d"}' % number for number in range(count))
+    assert "at most" in rows_of(world, schema, *["1"] * count).error
+
+
 @pytest.mark.parametrize(("event", "status"), [("http.request", 413), ("http.disconnect", 400)])
 def test_an_endless_or_incomplete_request_does_no_harm(world: World, event: str, status: int) -> None:
     """It needs no login. So it must not fill the member's memory or log."""
@@ -134,3 +153,21 @@ def test_a_user_sees_only_folders_with_readable_keys(world: World) -> None:
     for token in ("", "wrong.1"):
         with pytest.raises(Refused, match=r"user name is empty|invalid auth token"):
             level(world, token=token)
+
+
+@pytest.mark.medium
+def test_the_search_for_leased_keys_heeds_a_revocation_that_arrives_meanwhile(world: World) -> None:
+    """A member that lags gets the revocation only while the search waits for it."""
+    root = enable(world)
+    grant(world, "ab", READ, b"x", b"y", root)
+    world.decided("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=1, TTL=60), token=root)
+
+    async def revoke_meanwhile(reading: Tree, request: LeasedRequest) -> tree.Leased:
+        search = asyncio.ensure_future(reading.leased(request))
+        await asyncio.sleep(0)
+        administer(world, "RoleRevokePermission", root, role="ab", key=b"x", range_end=b"y")
+        for key in (b"a/1", b"x/1"):
+            world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=key, lease=1), token=root)
+        return await search
+
+    assert read(world, revoke_meanwhile, LeasedRequest(), log_in(world, "ann")).keys == [("1", b"a/1")]

@@ -18,6 +18,7 @@ SEARCH_KEYS: Final = 500  # Keys in one read of the search for collections.
 MAX_SEARCH_READS: Final = 100  # Its reads for one page.
 MAX_ROWS: Final = 50  # Rows of a page.
 MAX_PAGE_BYTES: Final = 256 << 10  # Bytes after which a page takes no further rows.
+MAX_SEARCHED_FIELDS: Final = 8  # Values of a search. Each may be a text or a number, which doubles the reads.
 READ_ROWS: Final = 5  # Rows in one read. Their size is not known before.
 
 
@@ -89,6 +90,8 @@ async def list_rows(tree: Tree, request: RowsRequest) -> Rows:
     try:
         schema = decode_schema(name, stored[0].value)
         reply.fields = [field.name for field in schema.key]
+        if len(request.key) > MAX_SEARCHED_FIELDS:
+            raise Refused(f"a search may have at most {MAX_SEARCHED_FIELDS} values: leave the last fields empty")
         prefixes, _ = selected_prefixes(name, schema, request.key, {})
     except (ConfigurationError, Refused) as error:
         reply.error = str(error)

@@ -127,6 +127,8 @@ class Tree:
                 break
             after = pairs[-1]
             await asyncio.sleep(0)
+        if self.readable(b"") != reply.ranges:  # This member has lagged, or the permissions have changed meanwhile.
+            return await self.leased(request)
         return reply
 
     def readable(self, prefix: bytes) -> list[tuple[bytes, bytes]]:

@@ -54,8 +54,13 @@ def test_a_message_shows_a_key_as_a_program_writes_it(name):
 
 def test_a_message_shows_other_keys():
     assert key_as_text(b"b:1#t:2026-03-01T11:00:00.000000#") == "(True, '2026-03-01T11:00:00.000000')"
-    for foreign in (b"", b"plain", b"\xff#", b"p:#", b"m#"):
+    for foreign in (b"", b"plain", b"\xff#", b"p:#", b"m#", b"s:a#rest"):
         assert key_as_text(foreign) == repr(foreign)
+
+
+def test_a_short_foreign_key_does_not_become_a_huge_text():
+    for foreign in (b"p99999:1#", b"m00000:8~#", b"p-99999:1#", b"p999:1#" * 1000):
+        assert len(key_as_text(foreign)) == len(repr(foreign))
 
 
 def test_the_examples_of_the_specification():

@@ -139,8 +139,9 @@ def shortened(searched: bytes) -> bytes:
 
 def key_as_text(encoded: bytes) -> str:
     """An encoded key for a message, as a program would give it to `get`."""
+    is_possible = encoded.endswith(b"#") and len(encoded) <= MAX_KEY_BYTES
     try:
-        values = [decode_value(part) for part in encoded.split(b"#")[:-1]]
+        values = [decode_value(part) for part in encoded.split(b"#")[:-1]] if is_possible else []
     except (ArithmeticError, ValueError):
         values = []
     if not values:  # A plain put has written it.
@@ -161,6 +162,8 @@ def decode_value(encoded: bytes) -> str | bool | Decimal:
         return rest == "1"
     if tag == "n":
         return Decimal(0)
+    if len(tag) != len("p500"):  # With a longer exponent, a few bytes would stand for gigabytes of digits.
+        raise ValueError("it is out of range")
     return Decimal(f"{'-' * is_negative}{rest[:1]}.{rest[1:]}e{int(tag[1:]) - EXPONENT_BIAS}")
 
 

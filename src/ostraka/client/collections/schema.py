@@ -54,7 +54,7 @@ def decode_schema(name: str, data: bytes) -> Schema:
     """The schema of the collection with this name. Raises Refused."""
     try:
         return msgspec.json.decode(data, type=Schema)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise Refused(f"{name}/@schema is damaged, or needs a newer client: {error}") from None
 
 

@@ -78,7 +78,7 @@ def _encodings(field: KeyField, text: str) -> list[bytes]:
     """The encodings of an argument. The kind `json` has text, bools and the numbers of enums, so it may have two."""
     readings = [text]
     if field.kind == "json" or text == "null":
-        with suppress(ValueError, msgspec.DecodeError):
+        with suppress(ValueError, RecursionError, msgspec.DecodeError):
             readings.append(msgspec.json.decode(text))
     encodings, reasons = set(), []
     for value in readings:

@@ -124,3 +124,14 @@ def test_the_page_leaves_a_member_that_is_disconnected(dashboard: tuple[str, Fau
     assert faults.ask(Fault("cut", "n1"))
     browser.wait_for("Network partition: n2, n3 | n1")
     assert browser.evaluate("[ownNode().name, losses]") == ["n2", 0]
+
+
+@pytest.mark.slow
+def test_a_view_explains_its_timeout_without_a_majority(dashboard: tuple[str, Faults], browser: Browser) -> None:
+    url, faults = dashboard
+    browser.open(url, ["leads 3 members"])
+    assert faults.ask(Fault("kill", "n2")) and faults.ask(Fault("kill", "n3"))
+    until(lambda: browser.evaluate("!hasLeader()"), "n1 has no leader")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(demo_dashboard, "TIMEOUT", 0.2)  # The demo gives up before the member does.
+        assert "majority of the members" in browser.evaluate("leases().catch((error) => error.message)")

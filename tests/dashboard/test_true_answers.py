@@ -73,6 +73,18 @@ def test_a_lock_is_found_among_many_leases_and_by_its_name(page: Browser, client
         page.wait_for(f"fencing token {lock.token}", without="Only the first")
 
 
+def test_the_work_for_a_lock_does_not_grow_with_the_square_of_its_waiters(page: Browser, client: Client) -> None:
+    waiters = 200
+    put_leased(client, {lease: f"busy/{lease:x}" for lease in range(0x2000, 0x2000 + waiters)})
+    count_revisions = """(async (real, calls) => {
+      window.BigInt = Object.setPrototypeOf((text) => (calls++, real(text)), real);
+      await locks("busy/");
+      return calls;
+    })(BigInt, 0)"""
+    assert waiters < page.evaluate(count_revisions) < waiters**2 / 2
+    go(page, "locks", "busy", "and 99 more")
+
+
 def test_the_oldest_offered_revision_can_be_compared(page: Browser, client: Client) -> None:
     gone, oldest = (client.put("aged", value).revision for value in ("gone", "oldest"))
     client.compact(client.put("other").revision)
@@ -169,6 +181,18 @@ def test_rows_are_shown_as_by_the_command(
     for order in range(100, 108):
         lines.put(Line(order, "large", "x" * 1_000_000))
     assert "…" in go(page, "rows", f"shop/lines@start={quote(b64encode(b'shop/lines/@row/p502').decode())}", "More")
+
+
+def test_the_collections_of_a_keyspace_are_found_from_its_view(page: Browser, client: Client, endpoint: str) -> None:
+    client.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="shop", sharded=True))
+    with Client([endpoint], timeout=WHILE_STARTING, keyspace="shop") as shop:
+        shop.collection("items", Line, key="item").put_many([Line(1, "a b"), Line(2, "a  b")])
+    go(page, "keyspaces", "", "Browse its keys")
+    page.click("its collections")
+    page.wait_for("Collections of shop", "items")
+    page.click("items")
+    page.wait_for('"order":2')
+    assert len(set(texts_of(page, "td a"))) == 2
 
 
 def test_a_user_learns_nothing_of_other_keys(page: Browser, client: Client, endpoint: str) -> None:

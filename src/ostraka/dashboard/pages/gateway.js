@@ -20,7 +20,7 @@ const REFUSALS = [ // The server's texts, and what the page says instead.
   [/permission denied/, "You have no permission for this."],
   [/etcdserver: no leader/, "This needs a majority of the members, but this member has no leader. If that lasts, see the view Cluster."],
   [/etcdserver: leader changed/, "The leader has changed during the request."],
-  [/etcdserver: request timed out|context deadline exceeded/, "The request has timed out, perhaps because no majority of the members answers. If that lasts, see the view Cluster."],
+  [/etcdserver: request timed out|context deadline exceeded|outcome is unknown: timed out/, "The request has timed out, perhaps because no majority of the members answers. If that lasts, see the view Cluster."],
 ];
 
 class Refused extends Error {

@@ -109,7 +109,8 @@ async function keyspaces(_, overview) {
     post("../v3/keyspaces/describe", { name: keyspace.name }, "", { "grpc-timeout": DESCRIBE_TIMEOUT }).catch((error) => ({ keyspace, error }))));
   measure(described.flatMap((each) => busiest(each).map((range) => [each.keyspace, range])));
   return described.flatMap(({ keyspace, groups = [], ranges = [], error }) => [
-    heading(keyspace.name, link("Browse its keys", within("keys", keyspace.name), "")),
+    heading(keyspace.name, link("Browse its keys", within("keys", keyspace.name), ""), " or ",
+      link("its collections", within("collections", keyspace.name))),
     ...error ? [element("p", { class: "bad" }, `Its ranges are unknown now: ${error.message}`), groupTable(keyspace, null, [], member)] : [
       rangeTable(keyspace, busiest({ keyspace, ranges })),
       ranges.length > MAX_RANGES && element("p", { class: "faint" }, `The ${MAX_RANGES} busiest of ${ranges.length} ranges.`),

@@ -50,7 +50,9 @@ async function locks(prefix) {
     if (!contenders.length) return [];
     if (!mayReadAll(ranges, whole))
       return [{ name: whole.slice(0, -1), kind: "Its holder is unknown, since you may not read all its keys.", holders: [], waiting: [] }];
-    return lockRows(whole, (part) => contenders.filter((pair) => pair.part === part).sort(byAge));
+    contenders.sort(byAge);
+    const folders = new Map(["", ...LOCK_PARTS].map((part) => [part, contenders.filter((pair) => pair.part === part)]));
+    return lockRows(whole, (part) => folders.get(part));
   }));
   return [
     element("h2", {}, "Locks and elections"),

@@ -8,7 +8,7 @@ async function collections(start, _, __, space) {
     heading(space ? `Collections of ${space}` : "Collections"),
     nameField("Open a collection", (text) => [within("rows", space), encode(text)]),
     table([["Name", (name) => link(shown(name), within("rows", space), name)]],
-      names.map(fromBase64).sort(), isComplete ? "There are no collections." : "No collection was found."),
+      names.map(fromBase64).sort(), isComplete ? `${space ? "This" : "The default"} keyspace has no collections.` : "No collection was found."),
     (start || next) && element("p", { class: "faint" }, "Only a part of the keys was searched. ",
       next && link("Search further", within("collections", space), fromBase64(next))),
     permissionNote(ranges, ""),
@@ -42,7 +42,7 @@ async function rowsView(place, _, __, space) {
       element("span", { class: "faint" }, " › "), link(shown(name), here, name)),
     fields.length > 0 && rowSearch(fields, values, pathOf),
     error ? element("p", { class: "bad" }, sentence(error)) : table([
-      [fields.join(", "), (row) => link(shortened(row.key), within("key", space), fromBase64(row.stored_key))],
+      [fields.join(", "), (row) => link(visible(shortened(row.key), / {2,}/g), within("key", space), fromBase64(row.stored_key))],
       ["Row", content],
     ], rows, start ? "There are no further rows." : values.length ? "There is no such row." : "There are no rows.", "cards"),
     next && element("p", {}, link("More", ...pathOf(values, next))),

@@ -529,11 +529,12 @@ def test_only_new_backups_become_incremental(tmp_path, monkeypatch, installed, s
 
 def answer_lookups(tmp_path, monkeypatch, installed):
     """Use a copy of the chart that finds this container in Kubernetes. None: the release is new."""
-    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    monkeypatch.setattr("tests.deploy.shipped.CHART", chart)
     spec = {"replicas": 3, "template": {"spec": {"containers": [installed]}}}
     found = json.dumps({"spec": spec} if installed else {})
     for name, lookup, result in ("upgrade", r"{{ lookup .* toJson }}", found), ("pod", r'\(lookup [^)]* ""\)', "true"):
-        path = CHART / f"templates/_{name}.tpl"
+        path = chart / f"templates/_{name}.tpl"
         path.write_text(re.sub(lookup, result, path.read_text()))
 
 

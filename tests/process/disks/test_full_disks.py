@@ -242,6 +242,6 @@ def test_a_sharded_keyspace_refuses_puts_on_a_full_disk_and_recovers_after_delet
                 return False
 
             until(refuses_transactions, "transactions are refused, too", cluster)
-            revision = despite_restarts(partial(client.delete, prefix="")).revision
+            revision = despite_restarts(partial(client.delete, "\0", "\0")).revision
             until(partial(compacts, client, revision), "the history is compacted", cluster)
             until(lambda: can_put(client) and can_put(admin), "there is room", cluster)

@@ -199,7 +199,15 @@ async def test_all_tools_show_the_same_findings(tmp_path, capsys):
         node = await machines.join("d", member, "--max-txn-ops=9")
         node.server.host.report("tear 1", Problem("the keyspace secret is torn", "restore it"))
         wanted = {"backup_failed", "settings", "history"}
-        await until(lambda: all(wanted <= findings(each).keys() for each in (member, node)))
+
+        def is_settled(machine):
+            """The failed backup replaces an earlier finding about its directory, whose kind is `settings`, too."""
+            current = find(node_statuses(machine.server.member, True))
+            return wanted <= {each.kind for each in current} and all(
+                "can't be used" not in each.what for each in current
+            )
+
+        await until(lambda: is_settled(member) and is_settled(node))
         shown = []
         for each in (member, node):
             for command in ("doctor", "nodes"):

@@ -45,8 +45,8 @@ function showFailure(failure) {  // The reader's mistake. The lines after its se
     html("p", "", withCode(failure.rule ?? ""), failure.paper && ` (${failure.paper})`));
 }
 function revealFailure() {  // A reload keeps the reader's place. If that is in the lab, but below the mistake, go up to it.
-  const frame = frameElement?.getBoundingClientRect();
-  if (frame?.bottom > 0 && frame.top + $("failure").offsetTop < 0) $("failure").scrollIntoView();
+  const wasInLab = frameStorage()?.getItem(placeKey) === "true";  // The frame's new height can't tell: it may have shrunk.
+  if (wasInLab && frameElement.getBoundingClientRect().top + $("failure").offsetTop < 0) $("failure").scrollIntoView();
 }
 const isNumbered = k => lessonLength() <= MAX_STEP_BUTTONS || k === 0 || k >= lessonLength() - 1 || Math.abs(k - position) < MAX_STEP_BUTTONS / 4;
 
@@ -148,6 +148,8 @@ function showTrace() {  // The simulator's viewer, at the present step.
 // A frame starts at its first URL again after a reload or Back, so it also keeps the current one in the tab's storage.
 const frameNumber = frameElement && [...parent.document.querySelectorAll("iframe")].indexOf(frameElement);  // A lesson may have a lab twice.
 const storageKey = `lab ${lab.name} ${frameElement?.src.split("#")[1]} ${frameNumber}`;
+const placeKey = `${storageKey} reaches the screen`;
+if (frameElement) parent.addEventListener("pagehide", () => frameStorage()?.setItem(placeKey, frameElement.getBoundingClientRect().bottom > 0));
 function frameStorage() {
   try {
     return frameElement && sessionStorage;

@@ -1,4 +1,4 @@
-"""What the reader of the course sees on the screen: the mistakes in their Raft, messages, the full trace and tables."""
+"""The layout of the course: mistakes in the reader's Raft, messages, the full trace and tables stay on the screen."""
 
 import json
 import re

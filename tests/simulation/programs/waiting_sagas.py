@@ -39,8 +39,8 @@ class Order:
     is_sold_out: bool  # The step after the wait fails.
     late_sends: list[Send] = field(default_factory=list)  # Signals that are aimed at the moment of the timeout.
     acknowledged: set[str] = field(default_factory=set)  # The values for which `signal` has returned.
-    rejected: set[str] = field(default_factory=set)  # Those for which it has said that nothing is stored.
-    seen: set[str | None] = field(default_factory=set)  # What the step after the wait has seen.
+    rejected: set[str] = field(default_factory=set)  # The values that `signal` has refused to store.
+    seen: set[str | None] = field(default_factory=set)  # The values that the step after the wait has seen.
     reported: set[str] = field(default_factory=set)  # The ends that senders were told of.
     requested_at: int | None = None  # The first time at which the waiting step has returned.
     refunded_at: int | None = None  # The first time at which its undo was called.

@@ -39,7 +39,7 @@ class RowFilter:
             yield await self.matching(await scanner.read(pairs))
 
     async def matching(self, found: list[Found]) -> list[Found]:
-        """Those of these rows that pass the filters, with the transaction's changes."""
+        """The given rows that pass the filters, with the transaction's changes."""
         plan, t = self._plan, self._scanner.t
         if not (plan.filters or plan.query.functions or plan.sorted_by):
             return found

@@ -4,7 +4,7 @@ The cluster ends such a lease soon after its last key, but not while this client
 
 Follows:  Kubernetes' API server, which grants a lease for a little longer, and uses it for the puts of that extra time.
 Departs:  different keys share no lease, since a program may revoke or renew the lease of one key.
-Reasons:  docs/decisions/0027-transactions-in-one-group.md.
+Reasons:  docs/decisions/0007-leases.md.
 """
 
 from __future__ import annotations

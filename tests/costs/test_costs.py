@@ -130,7 +130,7 @@ def test_a_step_of_a_saga_is_one_request():
     saga, requests = recipes.Saga("trip"), Counter()
     simulate(program())
     assert requests[11] - requests[2] == 9
-    assert requests[1] == requests[2], "the first run also registers a session"
+    assert requests[1] == 5 and requests[2] == 4, "the first run also registers a session, and grants a lease"
 
 
 @pytest.mark.parametrize("timeout", [600, 864_000, None], ids=["in the worker's memory", "beyond it", "no timeout"])

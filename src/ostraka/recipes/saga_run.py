@@ -116,18 +116,22 @@ class Run:
 
     # The lock.
 
-    async def with_lock(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Hold the lock during some work. After a cancellation, it stays held until the step's function has ended."""
+    async def with_lock(self, work: Callable[[bool], Awaitable[None]], may_wait: bool = True) -> None:
+        """Hold the lock during some work. After a cancellation, it stays held until the step's function has ended.
+
+        The work learns if the run has a record, which is then loaded. Raises Busy unless it `may_wait`.
+        """
         has_lock = False
 
         async def hold() -> None:
             nonlocal has_lock
-            await self.stored.lock.acquire()
-            has_lock, self._is_prepared = True, False
             try:
-                await work()
+                has_record = await self.stored.lock_and_load(may_wait)
+                has_lock, self._is_prepared = True, False
+                await work(has_record)
             finally:
-                if (calls := calls_of(self.stored.client)).open:  # Otherwise the lock expires.
+                calls = calls_of(self.stored.client)
+                if self.stored.lock.lease is not None and calls.open:  # With a closed client, the lock expires.
                     await once_more_if_cancelled(partial(asyncio.wait, [calls.in_background(self._release())]))
 
         try:
@@ -141,7 +145,7 @@ class Run:
         with contextlib.suppress(OstrakaError, TimeoutError):
             async with asyncio.timeout(REVOKE_TIMEOUT):
                 await self.stored.return_attempt()
-        await self.stored.lock._release()  # A loss is no error here, since each write has compared the token.
+        await self.stored.lock.release()  # A loss is no error here, since each write has compared the token.
 
     # The order of the steps.
 
@@ -151,7 +155,7 @@ class Run:
         `suspects`: a worker's lock for last attempts after crashes. A step that kills its process interrupts other
         runs, too. If they began together again, they would all fail with it.
         """
-        while not self.progress.is_finished:
+        while self.stored.lock.is_held and not self.progress.is_finished:  # A write may have released the lock.
             if is_stopping():
                 raise asyncio.CancelledError
             completed = self.progress if self._is_prepared else await self._require_fitting()
@@ -325,7 +329,9 @@ class Run:
         except Exception as error:  # noqa: BLE001 - the steps are the user's.
             raise _Failed(error) from None
         try:
-            while not await self.stored.save(self._after(name, step, result, self.progress), step._writes, has_grown):
+            while not await self.stored.save(
+                _with_end(self._after(name, step, result, self.progress)), step._writes, has_grown
+            ):
                 continue  # The run was cancelled meanwhile. The step's undo needs its result.
             self._note_saved()
         except OutcomeUnknown:
@@ -384,7 +390,7 @@ class Run:
     async def _call_function(self, name: str, act: Callable[..., Any], step: Step, *more: object) -> Any:
         thread = None if self._thread is None else self._thread.thread
         self._call = UserCall(calls_of(self.stored.client), thread, step.id, step.cancelled)
-        return await self._call.result(act, (step, *more), self.stored.lock._lease, self._steps[name].limits.timeout)
+        return await self._call.result(act, (step, *more), self.stored.lock.lease, self._steps[name].limits.timeout)
 
     def _new_step(self, name: str) -> Step:
         progress, stored = self.progress, self.stored
@@ -415,6 +421,13 @@ def _begun(progress: Progress) -> Progress:
     """The record with the begin of an attempt, which counts as a crash until its end is saved."""
     due = replace(progress, wake_at=0, is_retried=False, began_at=progress.began_at or time_after(0))
     return replace(due, attempts=progress.attempts + 1, crashes=progress.crashes + 1)
+
+
+def _with_end(progress: Progress) -> Progress:
+    """The record after a step. If nothing follows, the run is done, and needs no further write."""
+    if progress.state != RUNNING or progress.following or progress.wake_at:
+        return progress
+    return replace(progress, state=DONE, ended_at=time_after(0))
 
 
 def _without_result(progress: Progress, name: str) -> Progress:

@@ -17,8 +17,6 @@ from msgspec.structs import replace
 
 from ostraka.client import (
     AsyncClient,
-    AsyncElection,
-    AsyncLock,
     AsyncTransaction,
     CreateRevision,
     Delete,
@@ -32,11 +30,19 @@ from ostraka.client import (
     Value,
 )
 from ostraka.client.connections.outcomes import after_effect, is_temporary
-from ostraka.client.durations import Seconds
 from ostraka.client.layers import calls_of, is_closed
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.ttl_leases import write_with_ttls
-from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import (
+    Interrupted,
+    KeyNotFound,
+    NoSpace,
+    OstrakaError,
+    OutcomeUnknown,
+    Refused,
+    TooLarge,
+    TooManyOperations,
+)
 from ostraka.recipes.base import (
     MAX_FAILURE_BYTES,
     RESTART_PAUSE,
@@ -45,38 +51,19 @@ from ostraka.recipes.base import (
     once_more_if_cancelled,
     seconds_until,
 )
+from ostraka.recipes.saga_lock import RunLock
 from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, encode
 from ostraka.transport import clocks
 
 FAILURE_HEADROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
 MIN_WATCHED_PAUSE: Final = 1.0  # Seconds. A shorter pause is not worth the requests of a watch.
-
-
-class Busy(Exception):
-    """Another process holds the lock of a run."""
-
-
-class LockOrNothing(AsyncLock):
-    """A lock that raises `Busy` instead of waiting. Otherwise all workers would wait for the same runs."""
-
-    async def _acquire(self, timeout: Seconds | None = None) -> None:
-        await self._require_free()  # This saves the writes, unless two workers come at the same time.
-        await super()._acquire(timeout)
-
-    async def _await_turn(self) -> int:
-        await self._require_free()
-        return await super()._await_turn()
-
-    async def _require_free(self) -> None:
-        owner = await AsyncElection(self._calls, self.name, self._ttl, None).leader()  # Both have the same keys.
-        if owner is not None and owner.key != self.key:
-            raise Busy
+MIN_RELEASING_SLEEP: Final = 1.0  # Seconds. A shorter sleep may end during its write, and then the owner goes on.
 
 
 class StoredRun:
     """The reads and writes of one record."""
 
-    def __init__(self, client: AsyncClient, key: str, lock: AsyncLock, keep_finished: int | None = None) -> None:
+    def __init__(self, client: AsyncClient, key: str, lock: RunLock, keep_finished: int | None = None) -> None:
         """`keep_finished`: the TTL of a finished record."""
         self._keep_finished: Final = keep_finished
         self.client: Final = client
@@ -88,9 +75,9 @@ class StoredRun:
         # Only the server knows its limit. A request that reads from `key` up to here leaves headroom for later saves.
         self._padded_end: Final = key.encode() + bytes(FAILURE_HEADROOM + 2 * len(lock.name) + 200)
 
-    async def load(self) -> bool:
-        """Read the record. Returns False if there is none."""
-        pair = await self.client.get(self.key)
+    async def lock_and_load(self, may_wait: bool) -> bool:
+        """Take the lock, and read the record. Returns False if there is none. See `RunLock.acquire`."""
+        pair = await self.lock.acquire(self.key, may_wait)
         if pair is not None:
             self._note(pair)
         return pair is not None
@@ -190,6 +177,7 @@ class StoredRun:
     async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:
         """Write the record and a step's writes in one transaction. `has_grown`: it must leave headroom for a failure.
 
+        It also releases the lock if the run is finished, or begins a long sleep.
         Returns False, and loads the record instead, if the run was started or edited meanwhile.
         Raises Interrupted if the lock is lost: then another process continues the saga.
         """
@@ -215,9 +203,16 @@ class StoredRun:
         if has_grown:  # Only the server knows its limit.
             txn = txn.when(Value(self.lock.key) != bytes(FAILURE_HEADROOM))
         ttl = self._keep_finished if progress.is_finished else None
+        is_last = progress.is_finished or seconds_until(progress.wake_at) > MIN_RELEASING_SLEEP
 
         async def commit_with(leases: Mapping[int, int]) -> TxnResult:
-            return await txn.then(Put(self.key, value, leases.get(ttl or 0, 0)), *writes).commit()
+            saving = txn.then(Put(self.key, value, leases.get(ttl or 0, 0)), *writes)
+            if is_last:
+                with contextlib.suppress(TooLarge, TooManyOperations):  # The step's writes leave no space for it.
+                    if (released := await saving.then(Delete(self.lock.key)).commit()).succeeded:
+                        self.lock.note_released()
+                    return released
+            return await saving.commit()
 
         unknown: OutcomeUnknown | None = None
         while True:  # The repetition is safe, since it compares the record's revision.

@@ -34,9 +34,12 @@ class SagaWorker:
     """The unfinished runs of one saga, with a task for each that is awake."""
 
     def __init__(
-        self, client: AsyncClient, prefix: str, resume: Callable[[str], Awaitable[bool]], concurrency: int
+        self, client: AsyncClient, prefix: str, resume: Callable[[str, bool], Awaitable[bool]], concurrency: int
     ) -> None:
-        """`resume`: continues the run with this id. It returns False if another process has it."""
+        """`resume`: continues the run with this id. It returns False if another process has it.
+
+        Its second argument is True if the record shows no attempt, so that the run is probably free.
+        """
         self._client: Final = client
         self._prefix: Final = prefix.encode()
         self._resume: Final = resume
@@ -166,16 +169,16 @@ class SagaWorker:
         All workers learn of a new run at once. So those that lose races wait for a random time. Meanwhile, the winner
         changes the record, and they need no request. The delays also give each worker another order of the runs.
         """
-        jitter = self._jitter
+        jitter, seems_free = self._jitter, not decode(record).attempts
         await clocks.sleep(random.uniform(0, jitter))
         async with self._slots:
             is_too_early = self._jitter > 4 * (jitter + FIRST_JITTER)  # It has lost races while it waited for the slot.
             if is_too_early or self._awake.get(key) != record:
                 return False
-            has_won = await self._resume(key.removeprefix(self._prefix).decode())
+            has_won = await self._resume(key.removeprefix(self._prefix).decode(), seems_free)
         if has_won:
             self._jitter /= 2
-        elif not decode(record).attempts:
+        elif seems_free:
             self._jitter = min(2 * self._jitter + FIRST_JITTER, RESTART_PAUSE)
         return has_won
 

@@ -213,17 +213,18 @@ async def test_a_run_that_is_cancelled_at_any_moment_is_undone_or_refuses(member
                 refusals[:] = await asyncio.gather(saga.cancel(other, str(moment)), return_exceptions=True)
             return await unary(*arguments, **options)
 
-        client._calls.unary, moment = cancel_first, 2
-        while not calls or moment < len(calls):
+        client._calls.unary, moment = cancel_first, 0
+        while moment <= len(calls):  # The last run ends before its moment.
             calls.clear()
+            refusals.clear()
             moment += 1
             await saga.start(other, str(moment))
             [end] = await asyncio.gather(saga.run(client, str(moment)), return_exceptions=True)
             if not isinstance(end, Undone):
-                assert isinstance(end, dict) and isinstance(refusals[0], Refused)
+                assert isinstance(end, dict) and all(isinstance(refusal, Refused) for refusal in refusals)
                 break
             assert not effects and not await other.get("paid")
-        assert moment > 8
+        assert moment > 4, "each run has a request for its lock, for its first attempt, and for each step"
 
 
 @pytest.mark.medium

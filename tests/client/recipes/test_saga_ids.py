@@ -77,12 +77,13 @@ async def test_other_data_is_refused_in_a_transaction(member):
 
 
 async def test_a_run_that_loses_the_race_against_a_start_is_refused(member, monkeypatch):
-    async def load_too_early(stored):
+    async def load_too_early(stored, may_wait):
+        has_record = await lock_and_load(stored, may_wait)
         await saga.start(client, "1", {"customer": "Ann"})
-        return False
+        return has_record
 
-    saga = shop()
-    monkeypatch.setattr(StoredRun, "load", load_too_early)
+    saga, lock_and_load = shop(), StoredRun.lock_and_load
+    monkeypatch.setattr(StoredRun, "lock_and_load", load_too_early)
     async with AsyncClient(member) as client:
         with pytest.raises(Refused, match="other data"):
             await saga.run(client, "1", {"customer": "Bob"})

@@ -237,6 +237,8 @@ class StoredRun:
             is_edited = stored.change == self.progress.change if self.revision else unknown is None
             if is_edited or stored.change in self._own_changes:
                 self.revision, self.progress = pair.mod_revision, stored
+                if is_saved and is_last:  # That attempt has released the lock, too.
+                    self.lock.is_held = False
                 return is_saved
         written = "this step may have been written" if unknown else "nothing of this step was written"
         raise Interrupted(f"another process continues {self.key}: {written}")

@@ -87,7 +87,7 @@ async def test_a_worker_only_reads_while_another_process_makes_an_attempt(member
     async def slow(step):
         requests = requests_of(idle)
         await wait_for_any(saga.work(idle), asyncio.sleep(0.5))
-        return sorted({path.rpartition("/")[2] for path in requests} - {"Watch"})
+        return sorted({path.rpartition("/")[2] for path in requests} - {"Watch", "List"})  # That lists keyspaces.
 
     saga = saga_of(slow)
     async with AsyncClient(member) as client, AsyncClient(member) as idle:
@@ -129,6 +129,23 @@ async def test_a_sleep_that_ends_during_its_write_interrupts_nothing(member):
     async with AsyncClient(member) as client:
         write, client._write = client._write, slow_write
         assert [*await saga_of(nap, nothing).run(client, "1")] == ["nap", "nothing"]
+
+
+async def test_a_run_goes_on_if_an_event_follows_a_release_whose_reply_is_lost(member):
+    async def pay(step):
+        step.wait_after("payment")
+        client._write = lose_reply
+
+    async def lose_reply(*arguments):
+        client._write = write
+        await write(*arguments)
+        await saga.signal(client, "1", "payment")
+        raise OutcomeUnknown("no reply")
+
+    saga = saga_of(pay, nothing)
+    async with AsyncClient(member) as client:
+        write = client._write
+        assert [*await saga.run(client, "1")] == ["pay", "nothing"]
 
 
 class Fault:

@@ -317,6 +317,18 @@ def test_the_limits_of_a_row(client):
 
 
 @pytest.mark.slow
+def test_a_scan_leaves_out_a_row_whose_list_its_transaction_has_emptied(client):
+    orders = orders_with(client, "tags", ("shop", "lines.sku"))
+    orders.put_many(Order(n, tags=["a"], lines=[Line("x")]) for n in range(3))
+    for keywords in ({"index": "tags"}, {"index": ("shop", "lines.sku"), "prefix": 0}):
+        with client.transaction() as t:
+            rows = orders.within(t).scan(**keywords)
+            assert next(rows).id == 0
+            orders.within(t).put(Order(1))
+            assert [row.id for row in rows] == [2]
+        orders.update(1, tags=["a"], lines=[Line("x")])
+
+
 def test_batches_of_long_lists_fit_their_transactions(client):
     """The entries of these rows take more than one transaction, although the rows are small."""
     name = "orders" * 100

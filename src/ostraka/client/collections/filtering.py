@@ -70,7 +70,12 @@ class RowFilter:
         self, reader: RowReader[Any], t: RowTransaction, key: bytes, data: bytes, is_deletion: bool = False
     ) -> bool:
         """True if a row fulfills all conditions but the functions. It need not fit the class. Raises ZoneMismatch."""
-        return await self._passes(reader, t, key, data, self._plan.query.conditions, is_deletion)
+        query = self._plan.query
+        # An index has no row whose list is empty. Keywords may name such an index without a condition for its list.
+        lists = [field for field in query.source.fields if field.is_multi] if query.source else []
+        if lists and not all((await self._values(reader, t, key, data, lists)).values()):
+            return False
+        return await self._passes(reader, t, key, data, query.conditions, is_deletion)
 
     async def _passes(
         self,

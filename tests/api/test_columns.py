@@ -31,7 +31,10 @@ def test_each_field_may_be_empty_in_no_pair_in_some_or_in_all(seed):
     assert results.key_values(reply) == [results.key_value(pair) for pair in reply.kvs]
 
 
-@pytest.mark.parametrize(("count", "value_bytes", "single"), [(1000, 100, 0), (3, 100, 3), (100, 1000, 100)])
+@pytest.mark.parametrize(
+    ("count", "value_bytes", "single"),
+    [(1000, columns.MAX_VALUE_BYTES, 0), (3, 100, 3), (100, columns.MAX_VALUE_BYTES + 1, 100)],
+)
 def test_only_many_small_pairs_are_decoded_as_columns(count, value_bytes, single):
     with mock.patch.object(results, "key_value", wraps=results.key_value) as decode:
         assert len(results.range_result(reply_with(count, value_bytes)).kvs) == count

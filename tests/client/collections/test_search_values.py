@@ -17,6 +17,7 @@ import pydantic
 import pytest
 
 from ostraka.client import after, at_least, at_most, before, between, one_of
+from ostraka.client.collections.search_fields import MAX_SEARCHED_BITS, SearchField
 from tests.client.collections.one_member import cluster as cluster
 
 LONG = 300_000  # Characters of a long value.
@@ -120,6 +121,14 @@ def test_any_value_is_answered_or_refused_with_little_work(cluster, seed, count)
     fuzz(cluster.client(), cases_of(seed, count))
 
 
+def test_only_an_integer_above_the_limit_is_refused_before_its_conversion():
+    field, largest = SearchField(Sample, "anything"), (1 << MAX_SEARCHED_BITS) - 1
+    assert field.is_comparable(largest)
+    assert not field.is_comparable(largest + 1)
+    with pytest.raises(ValueError, match="is a huge int"):
+        field.stored_form(largest + 1)
+
+
 def names(rows):
     return sorted(row.name for row in rows)
 
@@ -139,6 +148,7 @@ def test_a_long_value_finds_what_there_is(cluster, length):
         assert notes.where({field: between(long, long + "b")}).delete() == 0
     assert notes.where(author=long, name=at_least("a")).count() == 0
     assert names(notes.scan(index="author", start=("b", long))) == ["c"]
+    assert notes.page(1, index="author", prefix=long, start=(long, "a")).items == []
 
     keys = cluster.client().collection("keys", Note, key="name")
     keys.put(Note(name=longest))

@@ -43,7 +43,10 @@ def conditions_of(
         for name, bound in bounds.items():
             forms = bound_forms(fields, bound, len(prefix))
             later[name] = forms[len(prefix) :]
-            given = [encode_key([test.field.stored], [form]) for test, form in zip(tests, forms, strict=False)]
+            given = [
+                encode_key([test.field.stored], [form], is_searched=True)
+                for test, form in zip(tests, forms, strict=False)
+            ]
             repeats_prefix = all(value in (test.values or ()) for test, value in zip(tests, given, strict=False))
             if prefix and not (repeats_prefix and later[name]):
                 idle.append(name)

@@ -5,11 +5,13 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
 from html.parser import HTMLParser
 from http.client import HTTPConnection
 from pathlib import Path
+from select import select
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
@@ -229,12 +231,20 @@ def test_ctrl_c_again_and_again_leaves_no_server_and_no_file(tmp_path):
     assert not list(temporary.iterdir())
 
 
+@pytest.mark.slow
+def test_the_server_of_a_compiled_build_ends_with_its_killed_command(tmp_path):
+    command = [sys.executable, "-c", "from ostraka.cli import from_source; from_source.run(['learn'])"]
+    with learning(tmp_path, command) as (parent, _):
+        parent.kill()
+        until(lambda: select([parent.stdout], [], [], 0)[0] and not parent.stdout.read(1), "the server has ended")
+
+
 @contextmanager
-def learning(folder, **variables):
+def learning(folder, command=(*SERVE[:-1], "learn"), **variables):
     """Yields the process of `ostraka learn`, and its address."""
     variables = {**os.environ, "BROWSER": "true", **variables}
     options = {"cwd": folder, "env": variables, "stdout": subprocess.PIPE, "text": True, "process_group": 0}
-    with subprocess.Popen([*SERVE[:-1], "learn"], **options) as server:
+    with subprocess.Popen(command, **options) as server:
         try:
             yield server, re.search(r"(http\S+)/", server.stdout.readline())[1]
         finally:

@@ -200,8 +200,12 @@ class RawFile(io.RawIOBase):
     def __init__(self, sock):
         self._socket = sock
         self.readinto = sock.recv_into
-        self.write = sock.send
         self.fileno = sock.fileno
+
+    def write(self, data):
+        if self._socket._process.returncode is not None:
+            return len(data)  # The buffer of a killed process is lost. Here, the garbage collector would flush it.
+        return self._socket.send(data)
 
     def readable(self):
         return True

@@ -63,6 +63,20 @@ with Client(sys.argv[1].split(","), keyspace=sys.argv[2], timeout=60) as client:
     {work}
     print(time.process_time() - began)
 """
+ASYNC_SCAN_PROGRAM = """
+import asyncio, sys, time
+from ostraka.client import AsyncClient
+
+async def main():
+    async with AsyncClient(sys.argv[1].split(","), timeout=60) as client:
+        await client.get("key")
+        began = time.process_time()
+        for _ in range({repetitions}):
+            assert len([None async for _ in client.scan(prefix={prefix!r})]) == {keys}
+        print(time.process_time() - began)
+
+asyncio.run(main())
+"""
 
 
 class Subject:
@@ -103,7 +117,10 @@ class Subject:
 
     def run_client(self, work: str, keyspace: str = "") -> None:
         """`work`: a line for `CLIENT_PROGRAM`."""
-        program = CLIENT_PROGRAM.format(work=work)
+        self.run_program(CLIENT_PROGRAM.format(work=work), keyspace)
+
+    def run_program(self, program: str, keyspace: str = "") -> None:
+        """Run a Python program that prints its CPU time."""
         output = output_of(self.python, "-P", "-c", program, ",".join(self.cluster.endpoints), keyspace)
         self.command_seconds += float(output)
 
@@ -211,6 +228,10 @@ def scan(subject: Subject) -> None:
     subject.run_client(f"for _ in range({REPETITIONS}): assert {count} == {subject.keys}")
 
 
+def scan_with_asyncio(subject: Subject) -> None:
+    subject.run_program(ASYNC_SCAN_PROGRAM.format(repetitions=REPETITIONS, prefix=SMALL, keys=subject.keys))
+
+
 def get(subject: Subject) -> None:
     for _ in range(REPETITIONS):
         subject.control("get", f"{SMALL}{0:08}")
@@ -277,6 +298,7 @@ JOBS = {
     "save": BulkJob("`snapshot save`, with history", save_snapshot),
     "status": BulkJob("`snapshot status`", status, Subject.with_snapshot),
     "scan": BulkJob(f"{REPETITIONS} scans of the small keys by the Python client", scan),
+    "async-scan": BulkJob(f"{REPETITIONS} scans of the small keys by the client for asyncio", scan_with_asyncio),
     "get": BulkJob(f"{REPETITIONS} commands `get`", get),
     # The snapshot for the restore must have the history.
     "compaction": BulkJob("a compaction", compact, Subject.with_snapshot, postpones_work=True),

@@ -17,7 +17,7 @@ def reply_with(count, value_bytes=5):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_each_field_may_be_empty_in_no_pair_in_some_or_in_all(seed):
+def test_each_field_but_the_key_may_be_empty_in_no_pair_in_some_or_in_all(seed):
     rng = Random(seed)
     reply = reply_with(rng.randrange(columns.MIN_PAIRS, 100))
     for field in results.KeyValue.__struct_fields__:
@@ -25,10 +25,22 @@ def test_each_field_may_be_empty_in_no_pair_in_some_or_in_all(seed):
         for pair in reply.kvs:
             content = rng.randbytes(9) if field in ("key", "value") else rng.randrange(-(1 << 63), 1 << 63)
             setattr(pair, field, content)
-            if rng.random() < empty_share:
+            if field != "key" and rng.random() < empty_share:
                 pair.ClearField(field)
     assert columns.are_faster(reply.kvs)
-    assert results.key_values(reply) == [results.key_value(pair) for pair in reply.kvs]
+    expected = [results.key_value(pair) for pair in reply.kvs]
+    assert results.key_values(reply) == expected
+    assert results.key_values(columns.ColumnResponse(reply.SerializeToString())) == expected
+
+
+@pytest.mark.parametrize(("count", "more"), [(0, False), (0, True), (1, False), (100, True)])
+def test_a_page_is_parsed_once_and_has_its_header(count, more):
+    reply = reply_with(count)
+    reply.more = more
+    with mock.patch.object(etcd, "RangeResponse", None):
+        page = columns.ColumnResponse(reply.SerializeToString())
+        assert results.key_values(page) == [results.key_value(pair) for pair in reply.kvs]
+    assert (page.header, page.more) == (reply.header, more)
 
 
 @pytest.mark.parametrize(

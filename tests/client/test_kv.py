@@ -6,11 +6,12 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from itertools import product
+from unittest import mock
 
 import pytest
 
 from ostraka import errors
-from ostraka.api import etcd
+from ostraka.api import columns, etcd
 from ostraka.client import (
     AsyncClient,
     Client,
@@ -86,6 +87,19 @@ async def test_a_scan_reads_all_pages_at_one_revision(endpoint: str) -> None:
         await client.compact((await client.put("k/0", "newest")).revision)
         with pytest.raises(errors.Compacted):
             await anext(scan)
+
+
+async def test_pages_that_are_parsed_as_columns_show_one_revision(endpoint: str) -> None:
+    async with AsyncClient([endpoint]) as client:
+        for page in range(2):
+            puts = [Put(f"k/{page}/{number}", b"v" * 2000 if number % 7 else b"") for number in range(8)]
+            await client.commit(client.txn().then(*puts))
+        expected = list((await client.get_prefix("k/")).kvs)
+        scan = client.scan(prefix="k/", page=8)
+        with mock.patch.object(columns, "are_faster", None):  # Only pairs that are parsed as messages need it.
+            first = await anext(scan)
+            await client.put("k/1/5", "new")
+            assert [first, *[pair async for pair in scan]] == expected
 
 
 async def test_transactions(endpoint: str) -> None:

@@ -12,9 +12,13 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final
 
+from ostraka.api import etcd
+
 MIN_PAIRS: Final = 32  # With fewer pairs, columns gain too little.
 MAX_VALUE_BYTES: Final = 256  # With larger values, two more copies of them cost more than columns gain.
 SAMPLED_VALUES: Final = 8
+PAGE_BYTES: Final = range(8 << 10, 384 << 10)
+"""The sizes at which a page of a scan is parsed as columns at once. Others usually have few pairs, or large ones."""
 
 _PROTO: Final = """
 syntax = "proto3";
@@ -27,7 +31,11 @@ message Pairs {
   repeated bytes value = 5;
   repeated int64 lease = 6;
 }
-message RangeResponse { Pairs kvs = 2; }
+message RangeResponse {
+  repeated bytes header = 1;
+  Pairs kvs = 2;
+  bool more = 3;
+}
 """
 
 
@@ -39,23 +47,37 @@ def _response_class() -> Any:
 
 
 def are_faster(pairs: Any) -> bool:
-    """True if there are many pairs, and a sample of them has only small values."""
+    """True if it pays to encode these parsed pairs again: they are many, and a sample has only small values."""
     if len(pairs) < MIN_PAIRS:
         return False
     return all(len(pair.value) <= MAX_VALUE_BYTES for pair in pairs[:: len(pairs) // SAMPLED_VALUES])
 
 
-def columns(reply: Any, fields: Iterable[str]) -> list[Iterable[Any]]:
-    """For each of these fields, its values in the pairs of an `etcd.RangeResponse`."""
-    pairs = reply.kvs
-    merged = _response_class().FromString(reply.SerializeToString()).kvs
-    return [_column(pairs, field, getattr(merged, field)[:]) for field in fields]
+class ColumnResponse:
+    """An encoded `etcd.RangeResponse`, parsed as columns. Of its fields, it has `header`, `kvs` and `more`."""
 
+    def __init__(self, encoded: bytes, pairs: Any = None) -> None:
+        """`pairs`: its `kvs`, if they are parsed already. Raises DecodeError."""
+        parsed = _response_class().FromString(encoded)
+        self.header: Final = etcd.ResponseHeader.FromString(b"".join(parsed.header))
+        self.more: Final[bool] = parsed.more
+        self._columns: Final = parsed.kvs
+        self._encoded: Final = encoded
+        self._pairs = pairs
 
-def _column(pairs: Any, field: str, encoded: list[Any]) -> Iterable[Any]:
-    """Complete the values of a field. The encoding omits those that are empty or 0."""
-    if len(encoded) == len(pairs):
-        return encoded
-    if not encoded:
-        return repeat(getattr(pairs[0], field), len(pairs))
-    return map(attrgetter(field), pairs)  # Only the pairs tell which of them lack it.
+    @property
+    def kvs(self) -> Any:
+        """The pairs as messages. The first use parses the response again."""
+        if self._pairs is None:
+            self._pairs = etcd.RangeResponse.FromString(self._encoded).kvs
+        return self._pairs
+
+    def column(self, field: str) -> Iterable[Any]:
+        """The values of this field in all pairs. The encoding omits those that are empty or 0."""
+        count = len(self._columns.key)  # No key is empty.
+        values: list[Any] = getattr(self._columns, field)
+        if len(values) == count:
+            return values[:]  # A list is faster to iterate.
+        if not values:
+            return repeat(getattr(etcd.KeyValue(), field), count)
+        return map(attrgetter(field), self.kvs)  # Only the pairs tell which of them lack it.

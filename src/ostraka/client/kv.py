@@ -61,8 +61,8 @@ class AsyncBasicKV:
         raise NotImplementedError
 
     async def _read_page(self, request: Any, timeout: Seconds | None, level: Level) -> Any:
-        """Read a page of a scan. Its caller does not use `count`."""
-        level.is_counted = False
+        """Read a page of a scan. The reply may be a `ColumnResponse`, which has no `count`."""
+        level.is_page = True
         return await self._read(RANGE, request, timeout, level)
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
@@ -324,8 +324,9 @@ class AsyncScan:
         return self
 
     async def __anext__(self) -> KeyValue:
-        if not self._page:
-            await to_loop()  # An interrupt must not lose a page.
+        if self._page:
+            return self._page.pop()
+        await to_loop()  # An interrupt must not lose a page.
         if not self._page:
             self._page = (await self._next_pairs())[::-1]
         if not self._page:

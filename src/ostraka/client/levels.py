@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class Level:
     """The consistency level of a read, or of all pages of a scan."""
 
-    __slots__ = ("consistency", "is_counted", "max_staleness", "staleness", "token")
+    __slots__ = ("consistency", "is_page", "max_staleness", "staleness", "token")
 
     def __init__(self, consistency: str = "", max_staleness: Seconds = 0.0) -> None:
         """`consistency`: a value of `Consistency`; "": the default of the session, or linearizable.
@@ -33,7 +33,7 @@ class Level:
             raise ValueError("max_staleness is a positive number of seconds, for the consistency bounded only")
         self.consistency = consistency
         self.max_staleness = max_staleness
-        self.is_counted = True  # False: the reply needs no `count`, so the server can stop at the limit.
+        self.is_page = False  # True in a scan. Its reply needs no `count`, so the server can stop at the limit.
         self.token = ""  # The session's token: the read shows its revision, or a newer one.
         self.staleness: float | None = None  # Maximum age of the data in the reply, in seconds. None: unknown.
 

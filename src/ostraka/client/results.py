@@ -129,10 +129,12 @@ def key_value(message: Any) -> KeyValue:
 
 
 def key_values(reply: Any) -> list[KeyValue]:
-    """Convert the pairs of `etcd.RangeResponse`."""
-    if columns.are_faster(reply.kvs):
-        return [*map(KeyValue, *columns.columns(reply, KeyValue.__struct_fields__))]
-    return [*map(key_value, reply.kvs)]
+    """Convert the pairs of `etcd.RangeResponse`, or of a `ColumnResponse`."""
+    if not isinstance(reply, columns.ColumnResponse):
+        if not columns.are_faster(reply.kvs):
+            return [*map(key_value, reply.kvs)]
+        reply = columns.ColumnResponse(reply.SerializeToString(), reply.kvs)
+    return [*map(KeyValue, *map(reply.column, KeyValue.__struct_fields__))]
 
 
 def put_result(reply: Any) -> PutResult:

@@ -230,6 +230,28 @@ def test_an_import_parses_each_line_once_and_needs_no_call_for_each_key(run, tmp
     assert run("export") == (0, lines)
 
 
+@pytest.mark.parametrize(
+    ("step", "outcome", "is_written"),
+    [
+        ("in_batches", "nothing was written", False),
+        ("put_all", "some keys may have been written: import the file again", True),
+        ("write_plan", "some keys may have been written: import the file again", True),
+    ],
+)
+def test_an_interrupted_import_says_if_it_may_have_written(run, tmp_path, monkeypatch, step, outcome, is_written):
+    function = getattr(json_lines, step)
+
+    def interrupted(*arguments):
+        if step == "put_all":
+            next(function(*arguments))  # The batch is written, but not counted.
+        raise KeyboardInterrupt
+
+    (tmp_path / "file").write_text('{"key": "a", "value": ""}')
+    monkeypatch.setattr(json_lines, step, interrupted)
+    assert run("import", str(tmp_path / "file")) == (130, f"ostraka: the import was interrupted; {outcome}\n")
+    assert run("ls") == (0, "a\n" * is_written)
+
+
 @pytest.mark.medium
 def test_an_import_that_fails_later_says_what_it_has_written(run, tmp_path):
     (tmp_path / "file").write_text('{"key": "a", "value": ""}\n' + json.dumps({"key": "b", "value": "v" * 1_600_000}))

@@ -81,6 +81,7 @@ def import_keys(arguments: Sequence[str]) -> int:
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     name, count = "standard input" if options.file == "-" else options.file, 0
+    outcome = "nothing was written"  # If it is interrupted.
     try:
         with ExitStack() as stack:
             file = sys.stdin.buffer if options.file == "-" else stack.enter_context(open(name, "rb"))
@@ -92,6 +93,7 @@ def import_keys(arguments: Sequence[str]) -> int:
             plain.seek(0)
             planned = sum(1 for _ in chain(collections, collections.skipped()))
             client = stack.enter_context(open_client(options))
+            outcome = "some keys may have been written: import the file again"
             for written in put_all(client, _stored_batches(plain)):
                 count += written
             try:
@@ -99,6 +101,9 @@ def import_keys(arguments: Sequence[str]) -> int:
             except FAILURES as error:
                 return print_error(OutcomeUnknown(f"{error}; the import is incomplete: import the file again"))
             count += planned - skipped
+    except KeyboardInterrupt:
+        print(f"ostraka: the import was interrupted; {outcome}", file=sys.stderr)
+        raise
     except FAILURES as error:
         if count:
             return print_error(OutcomeUnknown(f"{error}; but {count} keys were imported before: import the file again"))

@@ -113,6 +113,30 @@ def test_a_waiting_process_ends_with_its_member(scene, how):
     until(lambda: not scene.running(), 5)
 
 
+def test_a_waiting_process_ends_even_if_a_fork_of_its_member_keeps_its_input_open(scene, monkeypatch):
+    scene.start()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "_exit", lambda _: time.sleep(3600))  # It would exit at the end of its input.
+        scene.member.kill()
+        time.sleep(saver.MAX_IDLE_TIME)
+        assert scene.running(), "the member could still send a job"
+        until(lambda: not scene.running(), 2 * saver.MAX_IDLE_TIME)
+
+
+@pytest.mark.parametrize("delay", [0, 0.001])
+def test_a_backup_that_is_stopped_with_its_member_is_no_failure(scene, monkeypatch, delay):
+    """systemd and a terminal send their signal to all processes."""
+    scene.start()
+    monkeypatch.setattr(Directory, "upload", lambda *_: time.sleep(3600))
+    scene.change()
+    until(lambda: any(scene.place.glob("*.unfinished")))
+    scene.member.process.send_signal(signal.SIGTERM)
+    time.sleep(delay)
+    scene.savers[-1].send_signal(signal.SIGTERM)
+    assert scene.member.process.wait(10) == 0
+    assert not scene.metrics.backups_failed
+
+
 @pytest.mark.parametrize("end", ["timeout", "member"])
 def test_a_location_that_hangs_stalls_only_the_process(scene, monkeypatch, end):
     scene.start()

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from queue import Queue
+from queue import Empty, Queue
 from typing import Final, Literal
 
 import msgspec
@@ -37,6 +37,7 @@ from ostraka.backup.complete.lost import own_backups
 from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, ScheduleState
 from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, UNFINISHED, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
+    MAX_IDLE_TIME,
     BackupJob,
     BackupRecord,
     SaverCache,
@@ -326,14 +327,19 @@ def _run(job: BackupJob, cache: SaverCache) -> None:
 
 
 def main() -> int:
-    """Run jobs until one fails, or the member ends this process."""
+    """Run jobs until one fails, the member ends this process, or no more jobs come."""
     inputs: Queue[bytes] = Queue()
     threading.Thread(target=_receive_jobs, args=[inputs], daemon=True).start()
     sys.stdout.buffer.write(REQUEST)
     sys.stdout.buffer.flush()
     while True:
         try:
-            _run(*msgspec.msgpack.decode(inputs.get(), type=tuple[BackupJob, SaverCache]))
+            # A fork of an embedded member keeps the input open after the member's death.
+            frame = inputs.get(timeout=2 * MAX_IDLE_TIME)
+        except Empty:
+            return 0
+        try:
+            _run(*msgspec.msgpack.decode(frame, type=tuple[BackupJob, SaverCache]))
         except (OstrakaError, OSError) as error:
             sys.stderr.write(str(error))
             return 1

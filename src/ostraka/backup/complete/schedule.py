@@ -14,6 +14,7 @@ from ostraka.model.paths import is_url, parse_s3_url
 from ostraka.system.whole_files import WholeFile
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
+MAX_IDLE_TIME: Final = 150  # Seconds for which the member keeps the process waiting for a job.
 LACKS_SPACE: Final = re.compile(r"lacks (\d+) MiB for the backup")  # In the error of a save, or of one of its parts.
 
 

@@ -20,6 +20,7 @@ from ostraka.backup.chains.checks import CheckedFile
 from ostraka.backup.chains.writer import WriterMemory
 from ostraka.backup.complete.schedule import (
     CALL_TIMEOUT,
+    MAX_IDLE_TIME,
     BackupJob,
     BackupRecord,
     ClusterFlags,
@@ -41,7 +42,7 @@ from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.sockets import bind_until_closed
 from ostraka.server.joining import backup_search
 from ostraka.server.monitoring.needed_space import needed_space
-from ostraka.server.process.backups.saver_process import MAX_IDLE_TIME, SaverProcess
+from ostraka.server.process.backups.saver_process import SaverProcess
 from ostraka.server.process.backups.surveys import Surveyor
 from ostraka.server.services.cluster.service import known_members
 from ostraka.storage.birth_record import FILE as BIRTH_FILE
@@ -73,6 +74,7 @@ class ScheduledBackups:
         self._inode: Final = (config.data_dir / BIRTH_FILE).stat().st_ino
         self._memory = b""  # See `SaverCache`.
         self._process: SaverProcess | None = None  # That of the last job.
+        self._is_stopped = False
 
     def record(self) -> BackupRecord:
         return read_record(self._record, self._location)
@@ -139,7 +141,8 @@ class ScheduledBackups:
         )
 
     def stop(self) -> None:
-        """Abort a running backup. The next one deletes its files."""
+        """Abort a running job, and begin no other. The next backup deletes its files."""
+        self._is_stopped = True
         self._opened.close()
         self._listener.member.access.backup_token = ""
         if self._task is not None:
@@ -148,6 +151,8 @@ class ScheduledBackups:
             self._process.stop()
 
     async def _run(self, job: BackupJob, done: Callable[[str, str], None], keeps_process: bool = False) -> None:
+        if self._is_stopped:
+            return
         access = self._listener.member.access
         if self._process is None or not self._process.reserve():
             self._process = SaverProcess(self._take_output)

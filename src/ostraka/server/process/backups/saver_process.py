@@ -13,11 +13,10 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.complete.schedule import BackupJob, SaverCache, SaverOutput
+from ostraka.backup.complete.schedule import MAX_IDLE_TIME, BackupJob, SaverCache, SaverOutput
 from ostraka.backup.pages import framed
 from ostraka.server.backup.process import BackupProcess
 
-MAX_IDLE_TIME: Final = 150  # Seconds for which the process waits for a job.
 MAX_JOBS: Final = 60  # Of one process. Its end returns the memory that a large backup has left behind.
 
 

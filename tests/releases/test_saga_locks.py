@@ -11,10 +11,9 @@ from ostraka.harness.cluster import Cluster
 from ostraka.recipes import Saga
 from tests.releases import check_out, needs_history
 
-from .test_waiting_sagas import RELEASE_0_13
-
 pytestmark = [pytest.mark.slow, pytest.mark.real("a program of the release"), needs_history]
 
+RELEASE_0_13 = "48eb331e"
 OLD_PROGRAM = """
 import sys
 from ostraka.client import Client

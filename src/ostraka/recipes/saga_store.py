@@ -36,6 +36,7 @@ from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
     Interrupted,
     KeyNotFound,
+    LeaseNotFound,
     NoSpace,
     OstrakaError,
     OutcomeUnknown,
@@ -223,7 +224,9 @@ class StoredRun:
                 pair = None if done.succeeded else await self.client.get(self.key)
                 break
             except OstrakaError as error:
-                if not is_temporary(error) or is_closed(self.client):
+                # The lease of a finished record may expire before a slow write arrives. That must not undo the run.
+                may_repeat = is_temporary(error) or isinstance(error, LeaseNotFound)
+                if not may_repeat or is_closed(self.client):
                     raise error if unknown is None or isinstance(error, NoSpace) else unknown from None
                 unknown = error if isinstance(error, OutcomeUnknown) else unknown
             self.require_lock()

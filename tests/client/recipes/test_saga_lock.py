@@ -148,6 +148,23 @@ async def test_a_run_goes_on_if_an_event_follows_a_release_whose_reply_is_lost(m
         assert [*await saga.run(client, "1")] == ["pay", "nothing"]
 
 
+async def test_a_last_write_that_takes_longer_than_keep_finished_undoes_nothing(member):
+    async def pay(step):
+        step.put("paid", "")
+        client._write = late_write
+
+    async def late_write(path, request, timeout):
+        client._write = write
+        await asyncio.sleep(4)  # The lease of the finished record expires meanwhile.
+        return await write(path, request, timeout)
+
+    saga = saga_of(pay, keep_finished=2, attempts=1)
+    async with AsyncClient(member) as client:
+        write = client._write
+        assert await saga.run(client, "1") == {"pay": None}
+        assert (await client.get("paid")).version == 1 and (await client.get("sagas/trip/1")).lease
+
+
 class Fault:
     """Disturbs the write with one number. It goes around the client's session, which etcd lacks."""
 

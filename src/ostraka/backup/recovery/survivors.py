@@ -10,7 +10,6 @@ Writes that only absent members had leave no trace, nor do those after a directo
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -286,7 +285,8 @@ def _open_store(survivor: Survivor) -> None:
 def _refuse_nested(path: Path) -> None:
     """`mv data old` puts the data into `old` if an earlier recovery has left that. Raises ConfigurationError."""
     for inner in sorted(path.iterdir()):
-        has_data = any(os.path.exists(inner / name) for name in (IDENTITY_FILE, HARD_STATE_FILE))
+        # The names are compared, since Windows and macOS would take RocksDB's file `IDENTITY` for ours.
+        has_data = any(file.name in (IDENTITY_FILE, HARD_STATE_FILE) for file in inner.glob("*"))
         if has_data and not re.fullmatch(r"process-\d+", inner.name):  # Those of `--processes` belong there.
             raise ConfigurationError(
                 f"the data directory {path} contains another one, {inner}, as after a second `mv` to the same name: "

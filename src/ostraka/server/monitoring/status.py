@@ -193,5 +193,5 @@ def _different_clocks(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Fin
     offsets = [(name, max(record.clock_offsets, default=0)) for name, record in records if record.details]
     usual = median_low([offset for _, offset in offsets] or [0])
     if names := tuple([name for name, offset in offsets if abs(offset - usual) > MAX_CLOCK_SKEW]):
-        advice = "synchronize all clocks with NTP; the data are safe, but times in logs are misleading"
+        advice = "synchronize all clocks with NTP; logs show wrong times, and in buckets an older write can win"
         yield Finding("clock", f"its clock differs from the others by over {MAX_CLOCK_SKEW} s", advice, where=names)

@@ -66,7 +66,7 @@ ELSEWHERE = (
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
     r"(install|platforms): ",  # They need systemd, Docker or Windows. test_cluster_guide.py finds them in our files.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
-    r"performance: make figures$",  # tests/benchmarks/test_figures.py: the measurements take half an hour.
+    r"performance: make figures$",  # tests/benchmarks/test_figures.py: the measurements take an hour.
 )
 
 

@@ -32,8 +32,9 @@ async def leases(client):
 async def nothing(step): ...
 
 
-async def test_runs_in_turn_share_a_lease_which_then_ends(member):
-    saga = saga_of(nothing)
+@pytest.mark.parametrize("ttl", [10, 60])
+async def test_runs_in_turn_share_a_lease_which_then_ends(member, ttl):
+    saga = saga_of(nothing, ttl=ttl)
     async with AsyncClient(member) as client:
         await saga.run(client, "first")
         requests = requests_of(client)

@@ -118,9 +118,14 @@ async def test_the_last_step_may_fill_its_transaction(endpoint):
         assert len(await keys(client, "written/")) == 7 and not await keys(client, "saga-locks/")
 
 
-async def test_a_sleep_that_ends_during_its_write_interrupts_nothing(member):
+@pytest.mark.parametrize(("seconds", "keeps_lock"), [(0.5, True), (1.5, False)])
+async def test_a_sleep_that_ends_during_its_write_interrupts_nothing(member, seconds, keeps_lock):
+    async def lock_token(step):
+        return (await client.get_prefix("saga-locks/")).kvs[0].create_revision
+
     async def nap(step):
-        step.sleep_after(1.5)
+        step.sleep_after(seconds)
+        return await lock_token(step)
 
     async def slow_write(*arguments):
         reply = await write(*arguments)
@@ -129,7 +134,8 @@ async def test_a_sleep_that_ends_during_its_write_interrupts_nothing(member):
 
     async with AsyncClient(member) as client:
         write, client._write = client._write, slow_write
-        assert [*await saga_of(nap, nothing).run(client, "1")] == ["nap", "nothing"]
+        tokens = await saga_of(nap, lock_token).run(client, "1")
+        assert (tokens["nap"] == tokens["lock_token"]) == keeps_lock
 
 
 async def test_a_run_goes_on_if_an_event_follows_a_release_whose_reply_is_lost(member):

@@ -331,7 +331,7 @@ def buckets(at):
     """[management of buckets](../use/buckets.md)"""
     at.call("Buckets/Create", name=at.name)
     at.call("Buckets/List", at.name)
-    at.call("Buckets/ChangeRing", member=at.prepare("Maintenance/Status").leader)
+    at.call("Buckets/ChangeRing", member=at.prepare("Maintenance/Status").leader, domain=at.name)
     at.call("Buckets/Update", name=at.name)
     at.run(f"bucket save {at.name} {at.file}")
     at.call("Buckets/Delete", name=at.name)

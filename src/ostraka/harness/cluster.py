@@ -27,6 +27,7 @@ import msgspec
 from ostraka.consensus.engines import find_engine
 from ostraka.errors import OstrakaError
 from ostraka.system.processes import OWN_GROUP, ask_to_stop, child_options, needs_posix, set_paused
+from ostraka.system.sockets import is_port_taken
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 
 SERVE: Final = (sys.executable, "-P", "-m", "ostraka.cli", "serve")
@@ -40,7 +41,8 @@ CHECK_TIMEOUT: Final = 2.0  # Seconds to wait for the answer of a node that may 
 START_ATTEMPTS: Final = 4  # Maximum attempts to start with other ports, if a port is taken.
 LOG_TAIL_LINES: Final = 15  # Lines of a node's log in an error message.
 _MIN_PORT: Final = 10_000
-_MAX_RESERVED_PORTS: Final = 256
+_USUAL_EPHEMERAL_START: Final = 32_768  # The default of Linux. The ephemeral ports of macOS and Windows begin above it.
+_MAX_RESERVED_PORTS: Final = 100  # Each takes a file descriptor, of which a process on macOS has 256 by default.
 _reserved: Final[deque[int]] = deque()  # File descriptors of the sockets that reserve ports, the oldest first.
 _EPHEMERAL_PORTS: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
@@ -368,11 +370,11 @@ def free_ports(count: int) -> list[int]:
     that connects to a stopped node could get the node's own port for its side: then it would be connected to itself,
     and the node could not listen on the port again.
     """
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # Only Linux has this file.
         limit = int(_EPHEMERAL_PORTS.read_text().split()[0])
         if limit >= _MIN_PORT + 100 * count:
             return _free_below(limit, count)
-    return _free_anywhere(count)
+    return _free_below(_USUAL_EPHEMERAL_START, count)
 
 
 def _free_below(limit: int, count: int) -> list[int]:
@@ -396,21 +398,14 @@ def _reserve(port: int) -> bool:
         try:
             reservation.bind((HOST, port))
             probe.bind((HOST, port))
-        except OSError:
-            return False
+        except OSError as error:
+            if is_port_taken(error):
+                return False
+            raise
         _reserved.append(reservation.detach())
     if len(_reserved) > _MAX_RESERVED_PORTS:
         socket.close(_reserved.popleft())
     return True
-
-
-def _free_anywhere(count: int) -> list[int]:
-    """Random free ports, chosen by the kernel."""
-    with contextlib.ExitStack() as held:  # The ports stay bound until the last one is found, so that they differ.
-        probes = [held.enter_context(socket.socket()) for _ in range(count)]
-        for probe in probes:
-            probe.bind((HOST, 0))
-        return [probe.getsockname()[1] for probe in probes]
 
 
 def environment() -> dict[str, str]:

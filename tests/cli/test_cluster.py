@@ -38,3 +38,13 @@ def test_the_search_ends_if_no_port_can_be_bound(monkeypatch):
     monkeypatch.setattr(cluster, "HOST", "192.0.2.1")  # Reserved for documentation, so no machine has this address.
     with pytest.raises(OSError, check=lambda error: error.errno == errno.EADDRNOTAVAIL):
         cluster.free_ports(1)
+
+
+def test_many_clusters_fit_the_open_files_of_a_process_on_macos():
+    program = """
+import resource
+from ostraka.harness import cluster
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+print(sum(len(cluster.free_ports(6)) for _ in range(50)))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "300\n"

@@ -27,7 +27,7 @@ FILE = DEFAULT_TABLE.file
 SHARDED_FILE = group_layout.SHARD_TABLE.file
 FILES = {"database": FILE, "sharding": SHARDED_FILE, "buckets": REPLICA_TABLE.file}
 
-# The ranges of 0.11.0, and each replicated row that a version up to 0.13.0 has written.
+# The ranges of 0.11.0, and each replicated row that a version up to 0.14.0 has written.
 RELEASED_DIGEST = ((b"h", b"i"), (b"l", b"{"))
 RELEASED_SHARDED_DIGEST = ((b"c", b"l"),)
 RELEASED_CATALOG = ((b"m", b"o"), (b"ps", b"ps\0"), (b"u", b"v"), (b"z", b"zh"), (b"zi", b"{"))

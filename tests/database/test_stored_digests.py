@@ -34,6 +34,7 @@ HASHES = {
     "a704be6d": ("fde4de3162f3bcbc", "ca84d75105f88330", "e08816197fc50d69"),
     "c2ca2f89": ("088c123d02cd0bd7", "dcf1b9ca1dc94394", "d596cfcd3b737910"),
     "48eb331e": ("7dec44fc86e2717d", "6ee501fead59189e", "d2da9e301dff4706"),
+    "9e8d3bc9": ("2f9a07e25c677c95", "155490b3c2b465aa", "c02dc21fb30f4d1d"),
     "sqlite_format_1": ("c111dd66ff91c572", "41a9de74bcc5a50e", "ea7fa881324ebef5"),
 }
 ARCHIVES = [

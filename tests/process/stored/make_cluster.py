@@ -28,8 +28,11 @@ class MovableCluster(Cluster):
     """Its peer URLs are sockets in the working directory. A stored port may be taken, and data nodes can't move."""
 
     def node_flags(self, node):
-        url = f"unix://{self.directory.name}-{node.name}:2380"
-        return [flag.replace(node.peer_url, url) for flag in super().node_flags(node)]
+        flags = super().node_flags(node)
+        for peer in (node, *self.nodes):
+            url = f"unix://{self.directory.name}-{peer.name}:2380"
+            flags = [flag.replace(peer.peer_url, url) for flag in flags]
+        return flags
 
 
 def run(cluster, *words):
@@ -40,15 +43,20 @@ def list_nodes(client):
     return client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
 
 
+def program_clock():
+    """A context in which this process's clock is near `PROGRAM_TIME`."""
+    return mock.patch.multiple(
+        time, time=lambda: time.time_ns() / 1e9, time_ns=lambda: PROGRAM_TIME * 10**9 + time.monotonic_ns()
+    )
+
+
 def write(cluster, clients):
     """Write all kinds of data, and move the keyspace and the bucket to data nodes. Returns the workers' items."""
     run(cluster, "keyspace", "create", "shop", "--sharded", "--replicas", "2", "--split", "orders/@row")
     run(cluster, "bucket", "create", "cart", "--type", "set", "--replicas", "2")
     write_users(cluster.nodes[0])
     clients[0].bucket("cart").set("alice").add("apple")
-    with mock.patch.multiple(
-        time, time=lambda: time.time_ns() / 1e9, time_ns=lambda: PROGRAM_TIME * 10**9 + time.monotonic_ns()
-    ):
+    with program_clock():
         items = [program.write(client) for client in clients]
     while not all(each.stores_buckets for each in list_nodes(clients[0]).nodes):
         time.sleep(1)

@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     VERSION_16,
     VERSION_17,
     VERSION_18,
+    VERSION_19,
     Code,
     Failure,
 )
@@ -142,6 +143,8 @@ class Feature(Enum):
 
     BOOT_CLOCK = VERSION_18, "TTLs that measure downtime by the boot clock", "each member has its own timers for leases"
     FENCED_READS = VERSION_18, "fences that also stop reads"
+
+    SIGNS_OF_LIFE = VERSION_19, "signs of life between nodes", "a faulty member could send them and do nothing else"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

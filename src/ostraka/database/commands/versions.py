@@ -12,7 +12,8 @@ VERSION_15: Final = 15  # Release 0.6.0.
 VERSION_16: Final = 16  # Release 0.7.0.
 VERSION_17: Final = 17  # Release 0.12.0.
 VERSION_18: Final = 18  # Release 0.13.0.
-COMMAND_VERSION: Final = VERSION_18
+VERSION_19: Final = 19  # Release 0.15.0.
+COMMAND_VERSION: Final = VERSION_19
 """The version of the replicated formats: commands, replies and rows. The log records it, and each entry is applied by
 the rules of its version. It rises once all members know the next one. (docs/decisions/0012-versions-side-by-side.md)
 """
@@ -30,4 +31,5 @@ RELEASED_VERSIONS: Final = (
     VERSION_16,
     VERSION_17,
     VERSION_18,
+    VERSION_19,
 )

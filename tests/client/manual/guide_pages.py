@@ -17,4 +17,4 @@ PAGES = (
     "docs/use/sagas.md",
     "docs/reference/selections.md",
 )
-RELEASED_PAGES = (*PAGES, "docs/use/collections.md", "docs/use/follow.md", "docs/use/selections.md")
+COLLECTIONS_GUIDE = "docs/use/collections.md"  # Its examples are the steps of one program.

@@ -28,14 +28,13 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.kv import COMMIT, TXN
 from ostraka.errors import NotExecuted, PermissionDenied, SessionExpired
+from ostraka.model import refusal_texts
 
 if TYPE_CHECKING:
     from ostraka.client.session import ClusterSession
 
 MAX_KEY_BYTES: Final = 1 << 10  # A longer key is cut, so that no server refuses `no_change` for its size.
 MAX_COMMIT_FENCES: Final = 128  # Maximum number of commits that are fenced at a time.
-_NUMBER_USED: Final = "the session has used this ostraka-request for another method"
-_NOT_SHARDED: Final = "a commit in the default one needs a session"
 
 
 class GivenUpWrites:
@@ -123,7 +122,8 @@ class GivenUpWrites:
         except NotExecuted as error:
             if number != given_up:
                 raise
-            if _NUMBER_USED not in str(error):  # A refusal may be a member's, or the stored reply to the write.
+            # A refusal may be a member's, or the stored reply to the write.
+            if refusal_texts.NUMBER_USED not in str(error):
                 await wait_until(self._calls, deadline, partial(session.wait_until_acked, given_up), BEHIND_OTHERS)
                 return
         self.forget(session, number, acked)
@@ -142,7 +142,7 @@ class GivenUpWrites:
         except PermissionDenied:
             pass  # The keyspace makes sure that it denies the earlier commit, too.
         except NotExecuted as error:
-            if _NOT_SHARDED not in str(error):
+            if refusal_texts.COMMIT_NEEDS_SESSION not in str(error):
                 raise
         del self._commits[commit_id]
 

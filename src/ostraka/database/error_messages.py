@@ -7,31 +7,32 @@ from __future__ import annotations
 
 from ostraka.database.commands import Code, Failure
 from ostraka.database.features import Feature
+from ostraka.model import refusal_texts
 
 EMPTY_KEY = Failure(Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
-KEY_NOT_FOUND = Failure(Code.INVALID_ARGUMENT, "etcdserver: key not found")
+KEY_NOT_FOUND = Failure(Code.INVALID_ARGUMENT, refusal_texts.KEY_NOT_FOUND)
 VALUE_PROVIDED = Failure(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
 LEASE_PROVIDED = Failure(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
 INVALID_SORT_OPTION = Failure(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
-TOO_MANY_OPERATIONS = Failure(Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
-DUPLICATE_KEY = Failure(Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
-LEASE_NOT_FOUND = Failure(Code.NOT_FOUND, "etcdserver: requested lease not found")
-LEASE_EXISTS = Failure(Code.FAILED_PRECONDITION, "etcdserver: lease already exists")
+TOO_MANY_OPERATIONS = Failure(Code.INVALID_ARGUMENT, refusal_texts.TOO_MANY_OPERATIONS)
+DUPLICATE_KEY = Failure(Code.INVALID_ARGUMENT, refusal_texts.DUPLICATE_KEY)
+LEASE_NOT_FOUND = Failure(Code.NOT_FOUND, refusal_texts.LEASE_NOT_FOUND)
+LEASE_EXISTS = Failure(Code.FAILED_PRECONDITION, refusal_texts.LEASE_EXISTS)
 LEASE_TTL_TOO_LARGE = Failure(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-COMPACTED = Failure(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+COMPACTED = Failure(Code.OUT_OF_RANGE, refusal_texts.COMPACTED)
 MEMBER_NOT_FOUND = Failure(Code.NOT_FOUND, "etcdserver: member not found")
 MEMBER_EXISTS = Failure(Code.FAILED_PRECONDITION, "etcdserver: member ID already exist")
 PEER_URLS_EXIST = Failure(Code.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
-FUTURE_REVISION = Failure(Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
-NO_SPACE = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
-TOO_MANY_REQUESTS = Failure(Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+FUTURE_REVISION = Failure(Code.OUT_OF_RANGE, refusal_texts.FUTURE_REVISION)
+NO_SPACE = Failure(Code.RESOURCE_EXHAUSTED, refusal_texts.NO_SPACE)
+TOO_MANY_REQUESTS = Failure(Code.RESOURCE_EXHAUSTED, refusal_texts.TOO_MANY_REQUESTS)
 CORRUPT = Failure(Code.DATA_LOSS, "etcdserver: corrupt cluster")
 
-AUTH_NOT_ENABLED = Failure(Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+AUTH_NOT_ENABLED = Failure(Code.FAILED_PRECONDITION, refusal_texts.AUTH_NOT_ENABLED)
 ROOT_USER_MISSING = Failure(Code.FAILED_PRECONDITION, "etcdserver: root user does not exist")
-ROOT_ROLE_MISSING = Failure(Code.FAILED_PRECONDITION, "etcdserver: root user does not have root role")
+ROOT_ROLE_MISSING = Failure(Code.FAILED_PRECONDITION, refusal_texts.ROOT_ROLE_MISSING)
 USER_EXISTS = Failure(Code.FAILED_PRECONDITION, "etcdserver: user name already exists")
-USER_EMPTY = Failure(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+USER_EMPTY = Failure(Code.INVALID_ARGUMENT, refusal_texts.USER_EMPTY)
 USER_NOT_FOUND = Failure(Code.FAILED_PRECONDITION, "etcdserver: user name not found")
 ROLE_EXISTS = Failure(Code.FAILED_PRECONDITION, "etcdserver: role name already exists")
 ROLE_EMPTY = Failure(Code.INVALID_ARGUMENT, "etcdserver: role name is empty")
@@ -39,9 +40,9 @@ ROLE_NOT_FOUND = Failure(Code.FAILED_PRECONDITION, "etcdserver: role name not fo
 ROLE_NOT_GRANTED = Failure(Code.FAILED_PRECONDITION, "etcdserver: role is not granted to the user")
 PERMISSION_MISSING = Failure(Code.INVALID_ARGUMENT, "etcdserver: permission not given")
 PERMISSION_NOT_GRANTED = Failure(Code.FAILED_PRECONDITION, "etcdserver: permission is not granted to the role")
-PERMISSION_DENIED = Failure(Code.PERMISSION_DENIED, "etcdserver: permission denied")
+PERMISSION_DENIED = Failure(Code.PERMISSION_DENIED, refusal_texts.PERMISSION_DENIED)
 INVALID_AUTH_MANAGEMENT = Failure(Code.INVALID_ARGUMENT, "etcdserver: invalid auth management")
-AUTH_OLD_REVISION = Failure(Code.INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
+AUTH_OLD_REVISION = Failure(Code.INVALID_ARGUMENT, refusal_texts.AUTH_OLD_REVISION)
 
 # Ostraka's own errors: etcd has no sessions and no registered disks, and treats unknown comparisons as known ones.
 INVALID_COMPARISON = Failure(
@@ -73,10 +74,7 @@ WRONG_DISK = Failure(
     Code.FAILED_PRECONDITION,
     "ostraka: another disk is registered for this member; give it back its own data directory, or add a new member",
 )
-NOT_THE_MEMBER_ITSELF = Failure(
-    Code.PERMISSION_DENIED,
-    "ostraka: where members may lie, each speaks for itself alone: ask the member that this is about; nothing was done",
-)
+NOT_THE_MEMBER_ITSELF = Failure(Code.PERMISSION_DENIED, refusal_texts.NOT_THE_MEMBER_ITSELF)
 NEEDS_CONSENT = Failure(
     Code.UNAVAILABLE,
     "ostraka: with PBFT, this needs the consent of f + 1 voters: send the same request to another one within five "
@@ -97,19 +95,17 @@ REQUEST_NOT_NUMBERED = Failure(
 )
 SESSION_UNKNOWN = Failure(
     Code.UNAVAILABLE,
-    "ostraka: no such session, or it was evicted: the request may have been executed before; begin a new session",
+    refusal_texts.SESSION_UNKNOWN,
     outcome_unknown=True,
 )
-SESSION_KEY_MISMATCH = Failure(
-    Code.PERMISSION_DENIED, "ostraka: this session began with another key than the request is signed with"
-)
+SESSION_KEY_MISMATCH = Failure(Code.PERMISSION_DENIED, refusal_texts.SESSION_KEY_MISMATCH)
 SIGNED_WITHOUT_SESSION = Failure(
     Code.INVALID_ARGUMENT,
     "ostraka: a signed request belongs to a session, or whoever has seen it could have it executed again",
 )
 REPLY_DISCARDED = Failure(
     Code.UNAVAILABLE,
-    "ostraka: the reply to this request is no longer kept: it may have been executed before",
+    refusal_texts.REPLY_DISCARDED,
     outcome_unknown=True,
 )
 REPLY_OF_ANOTHER_USER = Failure(
@@ -180,4 +176,4 @@ def not_a_number(key: bytes) -> Failure:
     )
 
 
-CODE_CHANGES = Failure(Code.UNAVAILABLE, "ostraka: not executed: the replicated objects change to another code")
+CODE_CHANGES = Failure(Code.UNAVAILABLE, f"{refusal_texts.NOT_EXECUTED}the replicated objects change to another code")

@@ -7,7 +7,6 @@ last.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Final
 
 import msgspec
 
@@ -172,10 +171,6 @@ class Bucket(BucketBasics, frozen=True):
             write=write,
             durable_write=wanted.durable_write or write,
         )
-
-
-RING_HAS_CHANGE: Final = "the ring has this change already"
-"""The refusal of a repeated change. `ostraka bucket ring` takes it for a success."""
 
 
 class RingMember(msgspec.Struct, frozen=True, array_like=True):

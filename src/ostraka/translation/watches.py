@@ -8,12 +8,13 @@ from typing import Final
 from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, CREATED, pack_watch_id, varint
 from ostraka.database.watches.watch_index import EmptyRangeError, interval_of
+from ostraka.model import refusal_texts
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 
 ALL_WATCHES: Final = -1
 """The watch id of responses that are not about a single watch of the stream."""
-COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
+COMPACTED: Final = refusal_texts.COMPACTED
 DUPLICATE: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY: Final = "mvcc: watcher range is empty"
 

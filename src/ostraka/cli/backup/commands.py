@@ -23,8 +23,8 @@ from ostraka.cli.exit_codes import DONE, NOT_DONE, Subcommand, print_error
 from ostraka.cli.options import command_parser
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.times import past_time
-from ostraka.database.mirror.steps import NOT_NEW
 from ostraka.errors import NotExecuted, OstrakaError, Refused
+from ostraka.model import refusal_texts
 from ostraka.storage import identity
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
@@ -151,7 +151,7 @@ def restore(arguments: Sequence[str]) -> int:
         try:
             backup = choose_and_restore(client, choose, bootstrap, options.incomplete, TERMINAL)
         except Refused as error:
-            if options.directory is None or NOT_NEW.message not in str(error):
+            if options.directory is None or refusal_texts.NOT_NEW not in str(error):
                 raise
             # After a lost disk, a service may write at its start, as `build_indexes` does.
             raise Refused(

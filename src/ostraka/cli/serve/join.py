@@ -27,6 +27,7 @@ from ostraka.errors import (
     Unauthenticated,
     Unavailable,
 )
+from ostraka.model import refusal_texts
 from ostraka.server.basics.config import ServerConfig, parse_urls
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
@@ -156,6 +157,6 @@ def _advice(error: OstrakaError, cert: str | None) -> str:
         return f"; give a user with the role root, by --join-user NAME:PASSWORD or by --join-cert{renewal}"
     if isinstance(error, TlsError):
         return f"; for joining, these flags are --join-cacert, --join-cert and --join-key{renewal}"
-    if "unknown service" in str(error):
+    if refusal_texts.UNKNOWN_SERVICE in str(error):
         return "; this server knows no data nodes: first upgrade all members"
     return "; --join needs the client URL of a running node" if is_temporary(error) else ""

@@ -24,6 +24,7 @@ from ostraka.client.results import KeyValue, Order, SortBy, key_value
 from ostraka.client.watch import AsyncWatch, Event, create_request
 from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.errors import EventsLost, Lost, OstrakaError, Refused
+from ostraka.model import refusal_texts
 from ostraka.translation.elections import CAMPAIGN, OBSERVE, leader_response
 from ostraka.translation.locks import FENCING_TOKEN, LOCK, SESSION_EXPIRED, SESSION_TTL, key_prefix
 from ostraka.transport import clocks
@@ -153,7 +154,7 @@ def parsed(call: ServerCall, message: bytes) -> Any:
     try:
         return METHODS[call.path].request.FromString(message)
     except DecodeError as error:
-        call.fail(Status.INTERNAL, f"grpc: error unmarshalling request: {error}")
+        call.fail(Status.INTERNAL, f"{refusal_texts.MALFORMED_REQUEST}: {error}")
         return None
 
 

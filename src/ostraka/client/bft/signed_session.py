@@ -19,7 +19,6 @@ from ostraka.client.bft.batches import Batches
 from ostraka.client.bft.replies import RETRY_PAUSE, Replies, ReplyCollector
 from ostraka.client.bft.trusted_members import TrustedMembers
 from ostraka.client.connections.calls import Calls
-from ostraka.client.connections.login import NO_USER
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.session import ClusterSession
 from ostraka.database import error_messages
@@ -41,6 +40,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unauthenticated
+from ostraka.model import refusal_texts
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Request, to_sign
 from ostraka.model.signing import domain
@@ -52,8 +52,8 @@ REGISTER_TIMEOUT: Final = 1.0  # Seconds for one member to register a session, b
 UPGRADE_CHECK_INTERVAL: Final = 5.0  # Seconds between checks if the cluster has reached command version 13.
 
 NO_SUCH_USER: Final = (
-    f"{NO_USER}: nothing was done; this cluster has users, and none has the key of this client: give a user's key as "
-    "user_key, or as --user-key"
+    f"{refusal_texts.USER_EMPTY}: nothing was done; this cluster has users, and none has the key of this client: "
+    "give a user's key as user_key, or as --user-key"
 )
 _NO_SESSION: Final = (error_messages.SESSION_UNKNOWN, error_messages.SESSION_KEY_MISMATCH)
 
@@ -255,7 +255,7 @@ async def _before_sending(deadline: float) -> AsyncIterator[None]:
 
 
 def _lacks_user(reply: Reply | Outcome) -> bool:
-    return isinstance(reply, Failure | Outcome) and reply.message == NO_USER
+    return isinstance(reply, Failure | Outcome) and reply.message == refusal_texts.USER_EMPTY
 
 
 def _random_key() -> NodeKey:

@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.errors import NotExecuted, OstrakaError, PermissionDenied, Unauthenticated, Unavailable
+from ostraka.model import refusal_texts
 
 if TYPE_CHECKING:
     from ostraka.client.connections.calls import Calls
     from ostraka.client.connections.channel import Metadata
 
 AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
-NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
-NO_USER: Final = "etcdserver: user name is empty"
 
 
 class Login:
@@ -97,7 +96,7 @@ class Login:
             )
             self._token = reply.token
         except OstrakaError as error:
-            if NOT_ENABLED in str(error):
+            if refusal_texts.AUTH_NOT_ENABLED in str(error):
                 self._token = ""
                 return
             failure = error
@@ -141,7 +140,7 @@ class Tokens:
         """Return True if the server has refused the token, and the next attempt will have a new one."""
         if self._login is None or not isinstance(error, Unauthenticated):
             return False
-        if self._token and NO_USER in str(error):  # The request should name a user, and does not.
+        if self._token and refusal_texts.USER_EMPTY in str(error):  # The request should name a user, and does not.
             return False
         before, self._refused = self._refused, self._token
         return self._login.renews(self._token, before)
@@ -162,7 +161,9 @@ def explain(error: OstrakaError, login: Login | None, path: str, request: Any, k
 
     `path`, `request`, `keyspace`: the call that was refused.
     """
-    if isinstance(error, PermissionDenied) and "ostraka: " not in str(error):  # Only etcd's texts lack the cause.
+    if isinstance(error, PermissionDenied) and refusal_texts.PREFIX not in str(
+        error
+    ):  # Only etcd's texts lack the cause.
         from ostraka.client.connections.denials import describe_denial  # Most programs start faster without it.
 
         user = f"the user {login.user!r}" if login is not None and login.user else "this client's user"

@@ -36,6 +36,7 @@ from ostraka.database.commands import (
     UpdateBucket,
 )
 from ostraka.database.digest import TrackedTable
+from ostraka.model import refusal_texts
 from ostraka.model.buckets import Bucket, BucketBasics, EarlierSettings, Ring, RingMember, ValueType, WantedCopies
 from ostraka.model.ids import Count, NodeId
 from ostraka.model.machine import Table
@@ -264,7 +265,8 @@ def size_error(buckets: tuple[Bucket, ...], before: Ring, after: Ring) -> str:
 def not_found(name: str) -> Failure:
     """The error for a bucket that does not exist."""
     return _refusal(
-        f"there is no bucket {name[:80]!r}: create it with `ostraka bucket create`, or see `ostraka bucket list`",
+        f"{refusal_texts.NO_BUCKET} {name[:80]!r}: create it with `ostraka bucket create`, or see "
+        "`ostraka bucket list`",
         Code.NOT_FOUND,
     )
 

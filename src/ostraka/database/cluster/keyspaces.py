@@ -41,6 +41,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import unreleased_format
+from ostraka.model import refusal_texts
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
 from ostraka.model.machine import Table
 from ostraka.model.placement import MAX_GROUPS, MAX_REPLICAS, KeyspaceSettings, PlacedReplica, ReplicaState
@@ -74,7 +75,7 @@ def first_revision(table: Table, name: str) -> int:
 
 def unknown(name: str) -> Failure:
     """The refusal of a command about a keyspace that does not exist."""
-    return _refusal(f"there is no sharded keyspace {name[:80]!r}", Code.NOT_FOUND)
+    return _refusal(f"{refusal_texts.NO_KEYSPACE} {name[:80]!r}", Code.NOT_FOUND)
 
 
 def require_released(table: Table) -> None:

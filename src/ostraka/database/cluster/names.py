@@ -13,6 +13,7 @@ import msgspec
 
 from ostraka.database import layout
 from ostraka.database.commands import Code, Failure
+from ostraka.model import refusal_texts
 from ostraka.model.machine import Table
 
 KEYSPACE_ROWS: Final[tuple[bytes, bytes]] = layout.span(layout.KEYSPACES)
@@ -41,7 +42,7 @@ def name_error(table: Table, kind: str, name: str) -> Failure | None:
         if taken == name:
             return Failure(
                 Code.FAILED_PRECONDITION,
-                f"ostraka: the {other} {name!r} exists already: choose another name; nothing was done",
+                f"ostraka: the {other} {name!r} {refusal_texts.NAME_TAKEN}: choose another name; nothing was done",
             )
     return None
 

@@ -31,6 +31,7 @@ from ostraka.database.commands import (
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import CLOSED, OPEN, Action, MirrorState, Phase
+from ostraka.model import refusal_texts
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change, TableView
 
@@ -51,7 +52,7 @@ NO_MIRROR_KEYSPACE: Final = _refusal(
     "this keyspace was not created as a mirror: give --keyspace a name that is not in use"
 )
 RESTORING: Final = _refusal("this cluster's restore is incomplete: wait for `ostraka backup restore`, or run it again")
-NOT_NEW: Final = _refusal("a mirror or a restore needs a new cluster, but this one has had data or users: start one")
+NOT_NEW: Final = _refusal(refusal_texts.NOT_NEW)
 NO_MIRROR: Final = _refusal("this cluster is no mirror: check --endpoints")
 OTHER_SOURCE: Final = _refusal("this cluster is the mirror of another source: check --from")
 OTHER_HISTORY: Final = _refusal(

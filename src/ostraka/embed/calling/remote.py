@@ -17,7 +17,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.session import ClusterSession
 from ostraka.embed.calling.calls import MAX_WAITING_CALLS, RETRY_PAUSE, Call, deliver
 from ostraka.embed.calling.relay import RESULTS_LOST
-from ostraka.embed.classes.definition import CHANGED_ARGUMENT, CorrectedCall, encode
+from ostraka.embed.classes.definition import CorrectedCall, encode
 from ostraka.embed.replica.results import decode_results
 from ostraka.errors import (
     ConfigurationError,
@@ -29,6 +29,7 @@ from ostraka.errors import (
     TimedOut,
     Unavailable,
 )
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 from ostraka.transport import clocks
@@ -89,7 +90,11 @@ class RemoteQueue:
         self._open -= 1
         error = OutcomeUnknown("the client was closed during the call") if task.cancelled() else task.exception()
         _, method, encoded, _ = call
-        if isinstance(encoded, CorrectedCall) and isinstance(error, Refused) and CHANGED_ARGUMENT in str(error):
+        if (
+            isinstance(encoded, CorrectedCall)
+            and isinstance(error, Refused)
+            and refusal_texts.CHANGED_ARGUMENT in str(error)
+        ):
             error = TypeError(
                 f"{method.full_name}: with PBFT or old objects, {encoded.plain_refusal or encoded.refusal}"
             )

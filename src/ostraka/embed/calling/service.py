@@ -15,14 +15,15 @@ from ostraka.database.commands import CallObjects, Failure, Range, RegisterSessi
 from ostraka.database.features import Feature
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.calling.relay import results_of
-from ostraka.embed.classes.definition import CHANGED_ARGUMENT, Parameters
+from ostraka.embed.classes.definition import Parameters
 from ostraka.embed.replica.envelopes import Envelope, RawCall
 from ostraka.embed.replica.results import Results
 from ostraka.errors import ConfigurationError, NewerFormat, TimedOut
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
-from ostraka.server.rpc.calls import NOT_EXECUTED, Rpc
+from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps, Wait
 from ostraka.translation.refusals import TIMED_OUT, Refusal
@@ -96,7 +97,8 @@ class ObjectService:
         except (ValueError, TypeError, RecursionError) as error:
             raise CallRefused((Status.INVALID_ARGUMENT, "ostraka: the call can't be decoded"), str(error)) from None
         if (request.plain_call and is_plain) or (call.corrections and request.client and not has_types):
-            raise CallRefused((Status.INVALID_ARGUMENT, f"ostraka: {CHANGED_ARGUMENT}"))  # As in `CallQueue._fitted`.
+            # As in `CallQueue._fitted`.
+            raise CallRefused((Status.INVALID_ARGUMENT, f"ostraka: {refusal_texts.CHANGED_ARGUMENT}"))
         calls = EXACT + encode([msgspec.Raw(encoded)])
         envelope = Envelope(calls, {call.key: parameters}, "", True, request.client, request.number, request.acked)
         return envelope, call.key.rpartition(".")[0], level or ReadLevel(Consistency.LINEARIZABLE)
@@ -152,4 +154,4 @@ def _require(refusal: Refusal | Failure | None) -> None:
 
 def _not_executed(reason: str) -> CallRefused:
     """A refusal after which the client tries again."""
-    return CallRefused((Status.UNAVAILABLE, NOT_EXECUTED + reason))
+    return CallRefused((Status.UNAVAILABLE, refusal_texts.NOT_EXECUTED + reason))

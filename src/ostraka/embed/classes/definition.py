@@ -43,7 +43,6 @@ encode: Final = msgspec.msgpack.Encoder().encode
 MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have more, to store its arguments.
 
 CORRECTED: Final = "+"  # Follows the name of the method in a call with corrections.
-CHANGED_ARGUMENT: Final = "an argument would arrive changed: annotate it with exact classes, and give times in UTC"
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.

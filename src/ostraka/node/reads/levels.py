@@ -18,6 +18,7 @@ from typing import Final
 
 from ostraka.consensus.shared.clock_drift import MILLION, outlasting
 from ostraka.errors import FutureRevision, OstrakaError, Outdated
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.durations import upper_bound
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
@@ -156,7 +157,7 @@ class LeveledReads:
             staleness = "of unknown age" if age is None else f"up to {upper_bound(age)} old"
             problem = f"its state is {staleness}, and the read allows {upper_bound(level.max_staleness)}"
         return Outdated(
-            f"this member can't get a newer state from the others ({reason}): {problem}; ask another member, or read "
+            f"{refusal_texts.NO_NEWER_STATE} from the others ({reason}): {problem}; ask another member, or read "
             "with the consistency eventual"
         )
 

@@ -32,6 +32,7 @@ from ostraka.errors import (
     Refused,
     Unauthenticated,
 )
+from ostraka.model import refusal_texts
 from ostraka.model.requests import KEY_BYTES, Request
 from ostraka.server.audit.keys import command_of, list_reads, list_writes, result_of, writes_of
 from ostraka.server.audit.lines import EXECUTED, NOT_EXECUTED, UNKNOWN, Line, bounded
@@ -72,7 +73,7 @@ def error_for(refusal: Refusal, name: str = "") -> ErrorClass:
     if refusal in (STALLED, DEPARTING, TOO_MANY_REQUESTS):
         return Overloaded if refusal == TOO_MANY_REQUESTS else NotExecuted
     # As in etcd, locks, elections and logins give the status UNKNOWN to plain refusals.
-    return Refused if status == Status.UNKNOWN or text.endswith("; nothing was done") else OutcomeUnknown
+    return Refused if status == Status.UNKNOWN or text.endswith(refusal_texts.NOTHING_DONE) else OutcomeUnknown
 
 
 def is_denial(error: ErrorClass) -> bool:

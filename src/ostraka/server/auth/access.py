@@ -35,6 +35,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.errors import OstrakaError, StorageError
+from ostraka.model import refusal_texts
 from ostraka.model.machine import Outcome
 from ostraka.model.requesters import Requester
 from ostraka.model.requests import Entry, Request
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
     from ostraka.server.auth.jwt_tokens import JwtTokens
     from ostraka.server.auth.signed_calls import SignedCalls
 
-INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, refusal_texts.INVALID_TOKEN)
 USERS_NOT_ENABLED: Final[Refusal] = (
     Status.UNAVAILABLE,
     "ostraka: this member requires users, which are not enabled yet: start all members, without --hold-command-version "

@@ -27,6 +27,7 @@ from ostraka.api.gateway_paths import method_at
 from ostraka.api.json_mapping import ObjectReader
 from ostraka.api.services import Method
 from ostraka.database.features import Feature
+from ostraka.model import refusal_texts
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
@@ -357,10 +358,10 @@ class Exchange:
     def _count_body(self, size: int, own: int) -> None:
         self.gateway.body_bytes += size
         if own > self.gateway.max_body_bytes:
-            text = f"grpc: received message larger than max ({own} vs. {self.gateway.max_message_bytes})"
+            text = f"{refusal_texts.MESSAGE_TOO_LARGE}({own} vs. {self.gateway.max_message_bytes})"
             raise RequestRefused(Status.RESOURCE_EXHAUSTED, text)
         if self.gateway.body_bytes > MAX_BODY_BYTES_TOTAL:
-            raise RequestRefused(Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+            raise RequestRefused(Status.RESOURCE_EXHAUSTED, refusal_texts.TOO_MANY_REQUESTS)
 
     async def _next_data(self) -> bytes:
         message = await self._receive()

@@ -18,6 +18,7 @@ from ostraka.errors import (
     Overloaded,
     RecoveringLog,
 )
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import ReadLevel
 from ostraka.model.effects import Why
 from ostraka.model.ids import Duration, Instant
@@ -255,14 +256,13 @@ def size_of(reply: Reply) -> int:
     return len(reply) if isinstance(reply, bytes) else sum(map(len, reply))
 
 
-NOT_EXECUTED: Final = "ostraka: not executed: "  # Begins a refusal after which a client may try again.
-DROPPED: Final[Refusal] = (Status.UNAVAILABLE, NOT_EXECUTED + NOT_SENT)
+DROPPED: Final[Refusal] = (Status.UNAVAILABLE, refusal_texts.NOT_EXECUTED + NOT_SENT)
 
 LOGIN_DETAILS: Final = {
-    "etcdserver: permission denied": "nothing was done: no role of this user permits the call",
-    "etcdserver: invalid auth token": "nothing was done: log in again",
-    "etcdserver: revision of auth store is old": "nothing was done: users or roles have changed, so log in again",
-    "etcdserver: user name is empty": "nothing was done: log in, or name a user",
+    refusal_texts.PERMISSION_DENIED: "nothing was done: no role of this user permits the call",
+    refusal_texts.INVALID_TOKEN: "nothing was done: log in again",
+    refusal_texts.AUTH_OLD_REVISION: "nothing was done: users or roles have changed, so log in again",
+    refusal_texts.USER_EMPTY: "nothing was done: log in, or name a user",
 }
 """Additions to etcd's errors about users: the outcome of the request, and the next step."""
 
@@ -301,7 +301,7 @@ def abort_all(calls: list[ServerCall], error: Exception) -> None:
 
 def malformed(error: DecodeError) -> Refusal:
     """The refusal of a request that can't be parsed, with grpc-go's text."""
-    return Status.INTERNAL, f"grpc: error unmarshalling request: {error}"
+    return Status.INTERNAL, f"{refusal_texts.MALFORMED_REQUEST}: {error}"
 
 
 class PendingCall:
@@ -361,7 +361,11 @@ def refusal_for_error(error: OstrakaError, failed: OstrakaError | None) -> Refus
         case _ if failed is not None:
             return SERVER_STOPPED
         case NotExecuted():
-            return LEADER_CHANGED if str(error) == Why.TRANSFERRING else (Status.UNAVAILABLE, f"{NOT_EXECUTED}{error}")
+            return (
+                LEADER_CHANGED
+                if str(error) == Why.TRANSFERRING
+                else (Status.UNAVAILABLE, f"{refusal_texts.NOT_EXECUTED}{error}")
+            )
         case _:
             return Status.UNAVAILABLE, f"ostraka: the request may have been executed: {error}"
 

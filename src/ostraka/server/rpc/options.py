@@ -16,6 +16,7 @@ from ostraka.database.commands import ListKeyspaces
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.database.mirror.steps import RESTORING
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import (
     CONSISTENCY,
     MAX_STALENESS,
@@ -110,7 +111,7 @@ def missing_keyspace_refusal(member: Member, name: str) -> Refusal:
     there = f"the sharded keyspaces are {names}" if names else "there are none yet"
     return (
         Status.NOT_FOUND,
-        f"ostraka: there is no sharded keyspace {shown!r}: {there}; `ostraka keyspace create NAME --sharded` creates "
+        f"ostraka: {refusal_texts.NO_KEYSPACE} {shown!r}: {there}; `ostraka keyspace create NAME --sharded` creates "
         "one; nothing was done",
     )
 

@@ -21,6 +21,7 @@ from ostraka.database.access.tokens import token_digest
 from ostraka.database.access.users import Caller, is_stored_key
 from ostraka.database.commands import Command, Failure, ReadStatus, TokenCreated
 from ostraka.database.features import Feature
+from ostraka.model import refusal_texts
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
@@ -42,14 +43,8 @@ log = logging.getLogger("ostraka.auth")
 PATH: Final = "/etcdserverpb.Auth/"
 MAX_NAME_BYTES: Final = 32768  # In a backup, each name is a key of bbolt, which allows no longer ones.
 MAX_ROLE_BYTES: Final = 4 << 20  # Keys in the permissions of a role. Each change writes all of them again.
-LOGIN_FAILED: Final[Refusal] = (
-    Status.INVALID_ARGUMENT,
-    "etcdserver: authentication failed, invalid user ID or password",
-)
-NO_PASSWORD_USER: Final[Refusal] = (
-    Status.UNKNOWN,
-    "auth: authentication failed, password was given for no password user",
-)
+LOGIN_FAILED: Final[Refusal] = (Status.INVALID_ARGUMENT, refusal_texts.AUTH_FAILED)
+NO_PASSWORD_USER: Final[Refusal] = (Status.UNKNOWN, refusal_texts.USER_HAS_NO_PASSWORD)
 NO_SIGNING_KEY: Final[Refusal] = (Status.UNKNOWN, "auth: token signing attempted with verify-only key")
 PASSWORD_TOO_LONG: Final[Refusal] = (
     Status.UNKNOWN,

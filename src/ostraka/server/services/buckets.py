@@ -53,13 +53,14 @@ from ostraka.errors import (
     Refused,
     StorageError,
 )
-from ostraka.model.buckets import RING_HAS_CHANGE, Bucket, Ring, RingMember, ValueType
+from ostraka.model import refusal_texts
+from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.announcements import Announcements
 from ostraka.server.monitoring.actors import Actor
-from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
+from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.pipeline import Methods
@@ -91,7 +92,8 @@ _STATUS: Final[tuple[tuple[type[OstrakaError], Status], ...]] = (
 
 _OLD_PERMISSIONS: Final[Refusal] = (
     Status.UNAVAILABLE,
-    f"{NOT_EXECUTED}users or roles have changed, and this node can't get them from the members: use another node",
+    f"{refusal_texts.NOT_EXECUTED}users or roles have changed, and this node can't get them from the members: "
+    "use another node",
 )
 _NO_SPACE: Final = (
     Status.RESOURCE_EXHAUSTED,
@@ -210,11 +212,11 @@ class Buckets:
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
             joining = RingMember(request.member, node.zone or _short(request.domain))
             if joining in ring.members:
-                raise Refused(f"{RING_HAS_CHANGE}; nothing was done")
+                raise Refused(f"{refusal_texts.RING_HAS_CHANGE}; nothing was done")
             return ChangeRing(join(ring, joining))
         is_repeated = request.action == etcd.BucketChangeRingRequest.LEAVE or request.member not in ring.holders
         if request.action != etcd.BucketChangeRingRequest.JOIN and request.member in ring.left and is_repeated:
-            raise Refused(f"{RING_HAS_CHANGE}; nothing was done")
+            raise Refused(f"{refusal_texts.RING_HAS_CHANGE}; nothing was done")
         if request.action == etcd.BucketChangeRingRequest.LEAVE and present:
             return ChangeRing(leave(ring, request.member))
         if request.action == etcd.BucketChangeRingRequest.DROP and present:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple, Protocol
 
+from ostraka.model import refusal_texts
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
 from ostraka.transport.http2.connection import CONNECTION_WINDOW, Connection
@@ -382,7 +383,7 @@ class ClientConnection(Connection[ClientCall]):
             reason = f"the connection is closed: {self.reason}" if self.closed else "the connection is shutting down"
             call.aborted(Status.UNAVAILABLE, reason, True)
         elif len(call.block) > self._max_header_bytes:  # The server might close the connection after such a block.
-            text = f"metadata larger than max ({len(call.block)} vs. {self._max_header_bytes})"
+            text = f"metadata{refusal_texts.LARGER_THAN_MAX}({len(call.block)} vs. {self._max_header_bytes})"
             call.aborted(Status.RESOURCE_EXHAUSTED, text, True)
         elif len(self._queue) >= MAX_QUEUED_CALLS:
             text = f"{MAX_QUEUED_CALLS} calls wait already, because the server accepts no more at a time"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
+from ostraka.model import refusal_texts
 from ostraka.transport.http2.errors import Status
 
 ENCODINGS: Final = ("gzip", "deflate")
@@ -52,7 +53,7 @@ class Decompressor:
             raise InvalidCompression(Status.INTERNAL, text) from error
         self.size += len(part)
         if self.size > self._limit:
-            text = f"grpc: received message after decompression larger than max {self._limit}"
+            text = f"grpc: received message after decompression{refusal_texts.LARGER_THAN_MAX}{self._limit}"
             raise InvalidCompression(Status.RESOURCE_EXHAUSTED, text)
         self._parts.append(part)
         if self._decoder.eof:

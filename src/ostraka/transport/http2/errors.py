@@ -51,10 +51,6 @@ class Status(IntEnum):
     UNAUTHENTICATED = 16
 
 
-TOO_MUCH_INCOMPLETE: Final = "the connection's incomplete messages have more than"
-"""The beginning of a refusal with RESOURCE_EXHAUSTED. Clients recognize it: the request was not executed."""
-
-
 class ConnectionFault(Exception):
     """A connection error: after an error of the peer, we send GOAWAY and close the connection. (RFC 9113 §5.4.1)
 

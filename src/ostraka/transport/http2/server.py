@@ -15,6 +15,7 @@ from functools import partial
 from struct import Struct
 from typing import Any, Final, Protocol
 
+from ostraka.model import refusal_texts
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
@@ -187,7 +188,7 @@ class Router:
         if not slash:
             return Status.UNIMPLEMENTED, f'malformed method name: "{path}"'
         if service not in self._services:
-            return Status.UNIMPLEMENTED, f"unknown service {service}"
+            return Status.UNIMPLEMENTED, f"{refusal_texts.UNKNOWN_SERVICE} {service}"
         return Status.UNIMPLEMENTED, f"unknown method {method} for service {service}"
 
 

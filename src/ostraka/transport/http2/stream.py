@@ -11,8 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
+from ostraka.model import refusal_texts
 from ostraka.transport.http2.compression import ENCODINGS, Decompressor, InvalidCompression
-from ostraka.transport.http2.errors import TOO_MUCH_INCOMPLETE, ErrorCode, Status, error_name, status_of_reset
+from ostraka.transport.http2.errors import ErrorCode, Status, error_name, status_of_reset
 from ostraka.transport.http2.frames import (
     DATA,
     DEFAULT_FRAME_SIZE,
@@ -191,7 +192,7 @@ class Stream:
         else:
             self._deliver(inbox)
             if connection.incomplete_bytes > connection.max_incomplete_bytes and not self.over:
-                text = f"{TOO_MUCH_INCOMPLETE} {connection.max_incomplete_bytes} bytes"
+                text = f"{refusal_texts.TOO_MUCH_INCOMPLETE} {connection.max_incomplete_bytes} bytes"
                 self.refuse_input(Status.RESOURCE_EXHAUSTED, text)
 
     def _deliver(self, inbox: Inbox) -> None:
@@ -260,7 +261,7 @@ class Stream:
             self.refuse_input(Status.INTERNAL, f"grpc: received unexpected payload format {compressed}")
         elif length > self.connection.largest_message:
             limit = self.connection.largest_message
-            text = f"grpc: received message larger than max ({length} vs. {limit})"
+            text = f"{refusal_texts.MESSAGE_TOO_LARGE}({length} vs. {limit})"
             self.refuse_input(Status.RESOURCE_EXHAUSTED, text)
         elif self.encoding() == "identity":
             self.refuse_input(Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding")

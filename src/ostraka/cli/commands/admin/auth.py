@@ -26,9 +26,9 @@ from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.database.access.users import stored_key
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, Refused, Unauthenticated
+from ostraka.model import refusal_texts
 from ostraka.text import NotText, decode_text, is_invisible
 
-NO_ROOT_ROLE: Final = "root user does not have root role"
 _SERVICE: Final = "/etcdserverpb.Auth/"
 _FIRST_KEY: Final = b"\0"  # The first possible key.
 _OPEN_END: Final = b"\0"  # As the end of a range: all keys from the first one on.
@@ -346,7 +346,7 @@ def enable(arguments: Sequence[str]) -> int:
             try:
                 client.call(f"{_SERVICE}AuthEnable", etcd.AuthEnableRequest())
             except Refused as error:
-                if NO_ROOT_ROLE not in str(error):
+                if refusal_texts.ROOT_ROLE_MISSING not in str(error):
                     raise
                 with contextlib.suppress(Refused):  # The role exists.
                     client.call(f"{_SERVICE}RoleAdd", etcd.AuthRoleAddRequest(name="root"))

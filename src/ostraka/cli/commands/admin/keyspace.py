@@ -27,6 +27,7 @@ from ostraka.database.cluster.names import is_valid_name
 from ostraka.database.mirror.actions import CLOSED, Phase
 from ostraka.errors import OstrakaError
 from ostraka.mirror.clusters import Target
+from ostraka.model import refusal_texts
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_REPLICAS
 from ostraka.text import shell_word
 
@@ -145,13 +146,13 @@ def delete(arguments: Sequence[str]) -> int:
     request = etcd.KeyspaceDeleteRequest(name=options.name, force=options.force)
     lines = [f"keyspace {options.name} is deleted"]
     table: Table = (("name",), lambda reply: [(options.name,)])
-    goal = deletion_goal("sharded keyspace", options.name, etcd.KeyspaceDeleteResponse())
+    goal = deletion_goal(refusal_texts.NO_KEYSPACE, options.name, etcd.KeyspaceDeleteResponse())
     return send_request(options, "/ostraka.v1.Keyspaces/Delete", request, lambda reply: lines, table, goal)
 
 
-def deletion_goal(kind: str, name: str, reply: Any) -> Goal:
+def deletion_goal(absence: str, name: str, reply: Any) -> Goal:
     """The absence of a keyspace or bucket. Only the refusal proves it, since a list hides names from some users."""
-    text = f"there is no {kind} {name!r}"
+    text = f"{absence} {name!r}"
     return Goal(text, lambda client, refusal: reply if is_valid_name(name) and text in str(refusal) else None)
 
 

@@ -16,17 +16,16 @@ from ostraka.cli.request import Table, call_when_ready, print_reply, send_reques
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
-from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster
 from ostraka.database.commands import ClusterDescription
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
+from ostraka.model import refusal_texts
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
-from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
 from ostraka.text import printable, shell_word
 from ostraka.transport.urls import listen_url
 
-MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)
+MORE_REQUESTS_NEEDED = (refusal_texts.ASK_ANOTHER_MEMBER, refusal_texts.NOT_THE_MEMBER_ITSELF)
 """Errors of a PBFT member that mean: request the same change from another member, too."""
 
 _AWAITS_CONSENT = (
@@ -276,7 +275,7 @@ def _change(
             print_reply(options, reply, lines, _MEMBERS_TABLE)
             return DONE
     assert failure is not None, "there is an endpoint"
-    return print_error(OutcomeUnknown(_AWAITS_CONSENT) if CONSENT_IS_LOGGED[1] in str(failure) else failure)
+    return print_error(OutcomeUnknown(_AWAITS_CONSENT) if refusal_texts.CONSENT_IS_LOGGED in str(failure) else failure)
 
 
 def _add_urls(parser: argparse.ArgumentParser) -> None:

@@ -20,6 +20,7 @@ from ostraka.cli.tpcc.measurement import COLUMNS, run_clients
 from ostraka.cli.tpcc.tables import PREFIX, Sizes
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, Refused
+from ostraka.model import refusal_texts
 
 MAX_SHOWN_ERRORS: Final = 10  # Maximum number of errors of each kind that are printed.
 REQUEST_TIMEOUT: Final = 30.0
@@ -66,7 +67,7 @@ async def _run_tpcc(options: argparse.Namespace) -> int:
         try:
             await client.call(CREATE, request)
         except Refused as error:
-            if "exists" not in str(error):
+            if refusal_texts.NAME_TAKEN not in str(error):
                 raise
     async with AsyncClient(options.endpoints, **arguments) as client:
         begin = time.monotonic()

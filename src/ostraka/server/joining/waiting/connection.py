@@ -14,6 +14,7 @@ from ostraka.api.waiting import WAITING_PATH, Consent
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.errors import NotExecuted
+from ostraka.model import refusal_texts
 from ostraka.server.basics.loop_clock import now
 from ostraka.server.connections.detector import HTTP2_START
 from ostraka.server.connections.first_request import FirstRequest
@@ -156,7 +157,7 @@ class WaitingConnection(asyncio.Protocol):
         if path in ("/", "/ui", "/ui/"):
             return Response(200, page.waiting_page(self._ports.config.name, self._ports.finding), page.HEADERS)
         if path.startswith("/v3"):
-            message = f"ostraka: not executed: {self._reason()}"
+            message = f"{refusal_texts.NOT_EXECUTED}{self._reason()}"
             return _json(503, {"error": message, "code": Status.UNAVAILABLE, "message": message})
         return _text(503, self._reason())
 

@@ -28,6 +28,7 @@ from ostraka.database.commands import (
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
+from ostraka.model import refusal_texts
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.server.basics.version import (
     BUILD_NAME,
@@ -49,7 +50,7 @@ from ostraka.transport.http2.headers import metadata_block
 
 _CHECK_INTERVAL: Final = SECOND // 10
 _SERVICE: Final = "/etcdserverpb.Maintenance"
-_NOT_LEADER: Final = (Status.FAILED_PRECONDITION, "etcdserver: not leader")
+_NOT_LEADER: Final = (Status.FAILED_PRECONDITION, refusal_texts.NOT_LEADER)
 _BAD_TRANSFEREE: Final = (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 NO_CHOICE: Final = (
     Status.FAILED_PRECONDITION,
@@ -118,7 +119,7 @@ class Maintenance:
         if member.host.health.is_stalled:
             errors.append(f"ostraka: {STALL_REASON}")
         if not status.leader:
-            errors.append("etcdserver: no leader")
+            errors.append(refusal_texts.NO_LEADER)
         response = etcd.StatusResponse(
             version=SERVER_VERSION,
             dbSize=status.size,

@@ -36,6 +36,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.features import Feature
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
+from ostraka.model import refusal_texts
 from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 from ostraka.model.requests import KEY_BYTES, Members
 from ostraka.node.group import Group
@@ -78,12 +79,8 @@ KEY_TAKEN: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: this key is another member's, and whoever has it could speak for both: make one by `ostraka keys add`",
 )
-ASK_ANOTHER_MEMBER: Final[Refusal] = (
-    Status.UNAVAILABLE,
-    "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
-)
-CONSENT_IS_LOGGED: Final[Refusal] = (Status.UNAVAILABLE, f"{ASK_ANOTHER_MEMBER[1]}; its consent lasts 24 hours")
-"""The reply to a logged consent. The command line looks for its first part."""
+ASK_ANOTHER_MEMBER: Final[Refusal] = (Status.UNAVAILABLE, refusal_texts.ASK_ANOTHER_MEMBER)
+CONSENT_IS_LOGGED: Final[Refusal] = (Status.UNAVAILABLE, refusal_texts.CONSENT_IS_LOGGED)
 FOLLOWS_ITS_SERVER: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: a further process gets its address from its server: update the first process; nothing was done",
@@ -93,7 +90,7 @@ URL_OF_ANOTHER_NODE: Final[Refusal] = (
     "ostraka: another node has this peer URL: if it has moved, too, update it first; to swap two addresses, first "
     "give one of the nodes an unused URL; nothing was done",
 )
-UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
+UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, refusal_texts.UNHEALTHY)
 NO_REPLACEMENT: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: one change replaces a member only with PBFT and four voters or more that have all run this version: use "

@@ -38,6 +38,7 @@ from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.database.mirror.steps import RESTORING
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.watches.watch import WatchLimits
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import Duration
 from ostraka.model.machine import TableView
@@ -70,7 +71,7 @@ from ostraka.transport.http2.headers import RequestHead
 _SMALL_STATE_BYTES: Final = 1 << 20  # Up to this size, most of it are RocksDB's own files: defragmentation is no use.
 NO_SESSION: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
-    "ostraka: the call names no sharded keyspace, and a commit in the default one needs a session: add the metadata of "
+    f"ostraka: the call names no sharded keyspace, and {refusal_texts.COMMIT_NEEDS_SESSION}: add the metadata of "
     "ostraka.v1.Sessions, and on a stream also a positive number to each commit; nothing was done",
 )
 

@@ -41,6 +41,7 @@ from ostraka.database.mvcc import decode_pair
 from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.database.txn import wants_previous_ranges
 from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Request
@@ -75,8 +76,7 @@ INVALID_SESSION_METADATA: Final[Refusal] = (
 )
 NUMBER_USED: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
-    "ostraka: the session has used this ostraka-request for another method: give each request its own number; nothing "
-    "was done",
+    f"ostraka: {refusal_texts.NUMBER_USED}: give each request its own number; nothing was done",
 )
 _LARGEST_ID: Final = (1 << 63) - 1
 

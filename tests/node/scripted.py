@@ -159,6 +159,8 @@ class ManualNetwork:
     def send(self, to: int, frame: bytes, channel: Channel = Channel.CONSENSUS) -> None:
         self.sent.append((to, wire.decode_frame(frame), channel))
 
+    def send_sign_of_life(self, to: int) -> None: ...
+
     def round_trip_times(self) -> dict[int, float]:
         return {}
 

@@ -44,7 +44,7 @@ class PendingBatch:
     tokens: tuple[Token, ...]
     batch: Batch
     expires: Instant
-    refused: bool = False  # True if a leader has refused the batch during a leadership transfer.
+    refused: bool = False  # True if a leader has refused the batch during a change of leadership.
     outlived_leader: bool = False  # True if the leader that got the batch has transferred its leadership since.
     may_be_in_snapshot: bool = False  # True if this replica has skipped entries since it submitted the batch.
 
@@ -56,6 +56,7 @@ class Orphans:
     numbers: tuple[int, ...]
     epoch: int  # No leader of a later epoch got them.
     expires: Instant
+    suspect: NodeId  # Their leader, if it may return and answer them. 0: its link broke, so it may never get them.
 
 
 @dataclass(slots=True)
@@ -186,7 +187,7 @@ class PendingRequests:
             self.effects.append(Rejected(waiting.tokens, Why.OVERLOADED, self.leader))
 
     def refused(self, number: int, why: Why, now: Instant) -> bool:
-        """Reject a request that the leader refused. If leadership is being transferred, try the next leader once.
+        """Reject a request that the leader refused. If leadership has changed or is changing, try the next leader once.
 
         Return False if no caller waited for the request.
         """
@@ -196,8 +197,9 @@ class PendingRequests:
         waiting = self.submitted.pop(number, None)
         if waiting is None:
             return False
-        if (why is Why.TRANSFERRING or waiting.outlived_leader) and not waiting.refused:
-            if not waiting.outlived_leader:
+        is_late = waiting.outlived_leader or (self.orphans is not None and number in self.orphans.numbers)
+        if (why is Why.TRANSFERRING or is_late) and not waiting.refused:
+            if not is_late:
                 self.expect_transfer(now)
             self._hold_again(waiting, now, refused=True)
         else:
@@ -277,12 +279,24 @@ class PendingRequests:
 
     # Methods for the requests of a leader that has ended.
 
-    def orphan_submitted(self, epoch: int, expires: Instant) -> None:
+    def orphan_submitted(self, epoch: int, expires: Instant, may_return: bool) -> None:
         """Forget the leader of this epoch, but let its batches wait for their outcome until `expires`."""
         if self.changes:
-            self.lose_submitted()
-        self.orphans = Orphans(tuple(self.submitted), epoch, expires) if self.submitted else None
+            self.effects.append(Lost(tuple([change.token for change in self.changes.values()])))
+            self.changes.clear()
+        suspect = self.leader if may_return and self.orphans is None else 0  # It can't answer for an earlier leader.
+        self.orphans = Orphans(tuple(self.submitted), epoch, expires, suspect) if self.submitted else None
         self.leader = 0
+
+    def note_broken_link(self, peer: NodeId) -> None:
+        """Note that messages to this peer may have been lost."""
+        if self.orphans is not None and self.orphans.suspect == peer:
+            self.orphans.suspect = 0
+
+    def reclaim_orphans(self, leader: NodeId, epoch: int) -> None:
+        """If the orphans' own leader is back, let them wait for it as if it had never been suspected."""
+        if self.orphans is not None and leader and leader == self.orphans.suspect and epoch == self.orphans.epoch:
+            self.orphans = None
 
     def note_snapshot(self) -> None:
         """Note that a snapshot replaces entries which `match_committed` has not seen."""

@@ -56,6 +56,8 @@ def test_forwarded_batches_are_lost_with_the_leader_and_never_matched_later(what
     forward = lone.said(Forward)
     if what == "another leader" or what == "a higher term":
         lone.receive(3, Append(2, ORIGIN, (), 0, 0))
+        assert not lone.all(Lost), "the new leader may still show their outcome"
+        lone.do(later=lone.settings.election_timeout)
     elif what == "a broken link":
         lone.do(LinkDown(2))
     elif what == "a new link":  # It was forwarded when there was none.
@@ -91,10 +93,11 @@ def test_held_requests_go_to_the_first_leader_known() -> None:
     assert [send.message.number for send in lone.sends(Forward)] == [1, 2]  # type: ignore[attr-defined]
 
 
-def test_a_deposed_leader_loses_its_callers() -> None:
+def test_a_deposed_leader_loses_its_callers_if_no_commit_shows_their_outcome() -> None:
     lone = Lone().lead()
     lone.propose(1)
     lone.receive(3, Append(2, ORIGIN, (), 0, 0))
+    lone.do(later=lone.settings.election_timeout)
     assert lone.all(Lost) == [Lost((1,))]
 
 
@@ -120,13 +123,14 @@ def test_a_deposed_leader_refuses_only_batches_that_it_never_accepted() -> None:
     assert lone.said(ForwardRefused) == ForwardRefused(2, 5, 2, Why.NO_LEADER)
 
 
-def test_a_refusal_rejects_even_when_it_brings_a_new_term() -> None:
+def test_a_batch_that_a_deposed_leader_refuses_goes_to_the_next_one() -> None:
     lone = following()
     lone.propose(1)
     forward = lone.said(Forward)
     lone.receive(2, ForwardRefused(4, forward.life, forward.number, Why.NO_LEADER))
-    assert lone.all(Rejected) == [Rejected((1,), Why.NO_LEADER, 2)] and not lone.all(Lost)
-    assert lone.replica.term == 4
+    assert not lone.all(Rejected) and not lone.all(Lost)
+    lone.receive(3, Append(4, ORIGIN, (), 0, 0))
+    assert lone.said(Forward) == Forward(4, forward.life, forward.number + 1, forward.requests)
 
 
 def test_too_many_undecided_bytes_are_refused_here_and_to_others() -> None:

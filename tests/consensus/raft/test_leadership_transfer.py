@@ -286,4 +286,5 @@ def test_a_leader_that_has_abandoned_a_transfer_reports_its_requests_as_lost_if_
         lone.acknowledge(2, 3)
     lone.do(Propose(((8, Request(b"x")),)))
     lone.receive(2, RequestVote(lone.replica.term + 1, LATE, handed_over=True))
+    lone.do(later=lone.settings.election_timeout)
     assert lone.all(Lost) == [Lost((8,))]

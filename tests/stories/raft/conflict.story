@@ -35,15 +35,14 @@ n2 commits 2.3 "c"
 n2 c: committed at 3
 n2: noop, noop, c
 
-# n2 finds the conflict: n1 has an entry of another term there.
+# n2 finds the conflict: n1 has an entry of another term there. (n1 submits "a" and "b" again, in vain here.)
 heal
+lose Forward
 heartbeat 2
 log 1 2 3
 ---
 n2 → n1 Append(term=2, prev=1.1, entries=[], commit=1, round=0)
 n1 leader → follower, term 2
-n1 a: lost
-n1 b: lost
 n2 → n3 Append(term=2, prev=2.3, entries=[], commit=3, round=0)
 n3 commits 2.3 "c"
 n1 → n2 Appended(term=2, ok=True, match=1, round=0)

@@ -32,13 +32,12 @@ terms 1 2 3
 n1 → n3 Append(term=1, prev=1.1, entries=[1.2 "old"], commit=1, round=0)
 n3 → n1 Appended(term=2, ok=False, match=1, round=0)
 n1 leader → follower, term 2
-n1 old: lost
 n1 discards, from n3: an answer to another term's leader
 n1: 1 1
 n2: 1 2
 n3: 1 2
 
-# n1 becomes a follower, and its entry is replaced.
+# n1 becomes a follower, and its entry is replaced. So it submits that request again.
 free
 heartbeat 2
 terms 1 2 3
@@ -51,6 +50,16 @@ n3 → n2 Appended(term=2, ok=True, match=2, round=0)
 n2 → n1 Append(term=2, prev=1.1, entries=[2.2 noop], commit=2, round=0)
 n1 commits 2.2 noop
 n1 → n2 Appended(term=2, ok=True, match=2, round=0)
-n1: 1 2
-n2: 1 2
-n3: 1 2
+n1 → n2 Forward(term=2, number=2, requests="old")
+n2 → n1 Append(term=2, prev=2.2, entries=[2.3 "old"], commit=2, round=0)
+n2 → n3 Append(term=2, prev=2.2, entries=[2.3 "old"], commit=2, round=0)
+n1 → n2 Appended(term=2, ok=True, match=3, round=0)
+n2 commits 2.3 "old"
+n3 → n2 Appended(term=2, ok=True, match=3, round=0)
+n2 → n1 Append(term=2, prev=2.3, entries=[], commit=3, round=0)
+n1 commits 2.3 "old"
+n1 old: committed at 3
+n1 → n2 Appended(term=2, ok=True, match=3, round=0)
+n1: 1 2 2
+n2: 1 2 2
+n3: 1 2 2

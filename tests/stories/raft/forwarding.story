@@ -42,8 +42,8 @@ n2 → n1 Forward(term=1, number=2, requests="b")
 n1 discards, from n2: forwarded twice
 n1: noop, a, b
 
-# n1 is deposed while a request is on its way to it. n2 can't know whether it arrived before, so it tells its caller
-# that the outcome is unknown. (It arrived later: n1 accepts only requests for the term that it leads.)
+# n1 is deposed while a request is on its way to it. n2 can't know whether it arrived before, so its caller waits.
+# It arrives later, and n1 accepts only requests for the term that it leads. So n2 gives it to n3.
 propose 2 c
 elect 3
 ---
@@ -52,7 +52,6 @@ n3 discards, from n1: not a pre-vote for this campaign
 n3 pre-candidate → candidate, term 2
 n1 discards, from n3: a leader lives
 n2 follower, term 2
-n2 c: lost
 n3 candidate → leader, term 2
 n3 → n1 Append(term=2, prev=1.3, entries=[2.4 noop], commit=2, round=0)
 n1 leader → follower, term 2
@@ -62,12 +61,24 @@ n3 commits 1.3 "b"
 n3 commits 2.4 noop
 n2 → n3 Appended(term=2, ok=True, match=4, round=0)
 
+free
 deliver Forward
 log 1 2 3
 ---
 n2 → n1 Forward(term=1, number=3, requests="c")
 n1 → n2 ForwardRefused(term=2, number=3, why=no leader)
-n2 discards, from n1: a refusal that nobody waits for
-n1: noop, a, b, noop
-n2: noop, a, b, noop
-n3: noop, a, b, noop
+n2 → n3 Forward(term=2, number=4, requests="c")
+n3 → n1 Append(term=2, prev=2.4, entries=[2.5 "c"], commit=4, round=0)
+n1 commits 2.4 noop
+n3 → n2 Append(term=2, prev=2.4, entries=[2.5 "c"], commit=4, round=0)
+n2 commits 2.4 noop
+n1 → n3 Appended(term=2, ok=True, match=5, round=0)
+n3 commits 2.5 "c"
+n2 → n3 Appended(term=2, ok=True, match=5, round=0)
+n3 → n2 Append(term=2, prev=2.5, entries=[], commit=5, round=0)
+n2 commits 2.5 "c"
+n2 c: committed at 5
+n2 → n3 Appended(term=2, ok=True, match=5, round=0)
+n1: noop, a, b, noop, c
+n2: noop, a, b, noop, c
+n3: noop, a, b, noop, c

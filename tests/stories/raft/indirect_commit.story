@@ -33,7 +33,6 @@ committed 1 2
 n1 → n3 Append(term=1, prev=1.2, entries=[], commit=1, round=0)
 n3 → n1 Appended(term=2, ok=False, match=2, round=0)
 n1 leader → follower, term 2
-n1 old: lost
 n1 follower → pre-candidate, term 2
 n1 pre-candidate → candidate, term 3
 n3 follower, term 3
@@ -45,6 +44,7 @@ n3 commits 1.1 noop
 n3 → n1 Appended(term=3, ok=True, match=3, round=0)
 n1 commits 1.2 "old"
 n1 commits 3.3 noop
+n1 old: committed at 2
 n1 → n3 Append(term=3, prev=3.3, entries=[], commit=3, round=0)
 n3 commits 1.2 "old"
 n3 commits 3.3 noop

@@ -21,6 +21,8 @@ n1 → n2 Append(term=1, prev=1.3, entries=[1.4 "c"], commit=1, round=0)
 n1: 1 1 1 1
 n2: 1 1 1 1
 
+# n1 restarts, so it does not submit these requests again.
+restart 1
 free
 only 3 4 5
 elect 3
@@ -31,6 +33,8 @@ heartbeat 1
 terms 1 2 3 4 5
 committed 1
 ---
+n1 crashes
+n1 starts
 n3 follower → pre-candidate, term 1
 n3 pre-candidate → candidate, term 2
 n4 follower, term 2
@@ -42,10 +46,8 @@ n4 → n3 Appended(term=2, ok=True, match=2, round=0)
 n5 → n3 Appended(term=2, ok=True, match=2, round=0)
 n3 commits 2.2 noop
 n3 → n1 Append(term=2, prev=1.1, entries=[], commit=1, round=0)
-n1 leader → follower, term 2
-n1 a: lost
-n1 b: lost
-n1 c: lost
+n1 follower, term 2
+n1 commits 1.1 noop
 n3 → n4 Append(term=2, prev=2.2, entries=[], commit=2, round=0)
 n4 commits 2.2 noop
 n3 → n5 Append(term=2, prev=2.2, entries=[], commit=2, round=0)

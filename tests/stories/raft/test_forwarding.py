@@ -103,22 +103,20 @@ def test_a_forward_of_an_earlier_term_is_not_executed_again(dies: bool) -> None:
 
 
 def test_a_forward_to_a_deposed_leader_is_refused() -> None:
-    """The request arrives when n1 no longer leads. n1 refuses it, and n2's caller is told."""
+    """The request arrives when n1 no longer leads. n1 refuses it, and n2 gives it to n3, but only once."""
     s = Story(nodes=3)
     s.elect(1)
     s.hold("Forward")
     token = s.propose(2, "a")
     s.settle()
     s.elect(3)
+    s.free()
     s.deliver("Forward")
-    s.settle()
     s.advance(3_000)
-    answer = s.answer(token) or ""
-    assert answer == "lost" or answer.startswith("rejected"), answer
-    assert "a" not in s.log(3)
+    assert (s.answer(token), s.state(3)) == ("committed at 3", "a")
 
 
-def test_a_refused_forward_names_the_leader() -> None:
+def test_a_refused_forward_is_rejected_if_no_leader_is_found() -> None:
     """n2 has not heard of n3's election. n1 has, and refuses at once. The request was not executed: safe to retry."""
     s = Story(nodes=5)
     s.elect(1)
@@ -126,9 +124,8 @@ def test_a_refused_forward_names_the_leader() -> None:
     s.elect(3)
     s.partition((1, 2), (3, 4, 5))
     token = s.propose(2, "a")
-    s.settle()
-    assert s.answer(token) is not None, s.transcript[-5:]
-    assert (s.answer(token) or "").startswith(("rejected", "lost"))
+    s.advance(2_100)
+    assert s.answer(token) == "rejected: no leader"
     assert "a" not in s.log(1)
 
 
@@ -145,7 +142,7 @@ def test_a_lost_forward_has_an_unknown_outcome() -> None:
     assert "a" not in s.log(1)
 
 
-def test_a_forward_lost_with_its_leader_has_an_unknown_outcome() -> None:
+def test_a_forward_lost_with_its_leader_is_resubmitted_after_an_election_timeout() -> None:
     s = Story(nodes=3)
     s.elect(1)
     s.lose("Append", 1)
@@ -154,11 +151,11 @@ def test_a_forward_lost_with_its_leader_has_an_unknown_outcome() -> None:
     s.crash(1)
     s.advance(5_000)
     assert s.role(2) == "leader"
-    assert s.answer(token) == "lost"
+    assert s.answer(token) == "committed at 3"
     s.free()
     s.start(1)
     s.advance(1_000)
-    assert "a" not in s.log(1), "it was only in n1's log, and was replaced"
+    assert s.log(1) == ["noop", "noop", "a"], "the first copy was only in n1's log, and was replaced"
 
 
 def test_a_forward_that_outlived_its_leader_may_still_commit() -> None:

@@ -84,14 +84,15 @@ def test_a_conflicting_entry_is_deleted_on_disk_too() -> None:
     s.settle()
     assert s.answer(token) == "committed at 3"
     s.heal()
+    s.lose("Forward")  # n1 submits the requests again.
     s.heartbeat(2, times=2)
     assert s.log(1) == ["noop", "noop", "d"]
     s.restart(1)
     assert s.log(1) == ["noop", "noop", "d"]
 
 
-def test_callers_of_replaced_entries_are_told() -> None:
-    """The requests may have been executed elsewhere, so their callers are told that the outcome is unknown."""
+def test_the_requests_of_replaced_entries_are_resubmitted() -> None:
+    """An entry of a later term is committed in their place, so the first copies will never be."""
     s = Story(nodes=3)
     s.elect(1)
     s.only(1)
@@ -101,8 +102,7 @@ def test_callers_of_replaced_entries_are_told() -> None:
     s.elect(2)
     s.heal()
     s.heartbeat(2, times=2)
-    assert s.answer(token) == "lost"
-    assert "a" not in s.log(1)
+    assert (s.answer(token), s.log(1)) == ("committed at 3", ["noop", "noop", "a"])
 
 
 def test_cluster_time_never_goes_back() -> None:

@@ -164,6 +164,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.Receive: on_receive,
     events.Saved: on_saved,
     events.ForgetLeader: election.on_forget_leader,
+    events.PeerSilent: election.on_peer_silent,
     events.LogLost: log_recovery.on_log_lost,
     events.StoodStill: election.on_stood_still,
     events.Applied: log_compaction.on_applied,

@@ -146,6 +146,7 @@ class Replica(BaseReplica):
         """Change the role. Requests forwarded to the old leader are reported as lost."""
         self.stop_leading()
         self.pending.follow(leader, self.now)
+        self.pending.reclaim_orphans(leader, self.promised.round)
         if leader and (orphans := self.pending.orphans) is not None:
             # A new leader at once proposes the values that it has found. The outcome of others stays unknown, because
             # a still later leader may find them.

@@ -289,10 +289,12 @@ def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
         if (progress := replica.role.progress.get(event.peer)) is not None:
             progress.resend_at, progress.repeats = replica.now, Transfer(lost_upto=replica.role.next - 1)
     elif event.peer == replica.leader and isinstance(event, LinkDown) and event.refused:
-        failover.begin(replica, replica.promised.round, replica.members.voters)
+        failover.after_refusal(replica, replica.promised.round, replica.members.voters)
         replica.become(Follower(), 0)
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()
+    else:
+        replica.pending.note_broken_link(event.peer)
 
 
 # These functions let a replica accept values, and learn and deliver chosen ones.

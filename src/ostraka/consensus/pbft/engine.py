@@ -257,6 +257,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.ChangeMembers: reconfiguration.on_change_members,
     events.TransferLeadership: on_transfer,
     events.ForgetLeader: ignore,
+    events.PeerSilent: ignore,
     events.LogLost: ignore,
     events.StoodStill: view_change.on_stood_still,
     events.Applied: checkpoint.on_applied,

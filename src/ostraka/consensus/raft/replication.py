@@ -237,10 +237,12 @@ def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
             progress.become_probe(progress.next if progress.match < replica.log.base.index else 0)
             progress.reconnected = True
     elif event.peer == replica.leader and isinstance(event, LinkDown) and event.refused:
-        failover.begin(replica, replica.term, replica.members.voters)
+        failover.after_refusal(replica, replica.term, replica.members.voters)
         replica.become(Follower(), 0)
     elif event.peer == replica.leader:  # Requests that were forwarded without a link are lost, too.
         replica.pending.lose_submitted()
+    else:
+        replica.pending.note_broken_link(event.peer)
 
 
 # These functions run on a follower.

@@ -42,6 +42,8 @@ class NodeHealth:
         self.condition = Condition.HEALTHY
         self.is_stalled = False  # A copy for the path of each call.
         self.avoided: frozenset[NodeId] = frozenset()  # The nodes that are degraded, or were so lately. Also this one.
+        # The silence after which each peer is suspected, unless only the election timeout applies to it.
+        self.silence_thresholds: Final[dict[NodeId, Duration]] = {}
         self.on_changed: Final[list[Callable[[], None]]] = []  # Called after a change of the condition.
         self._quarantines: Final[dict[NodeId, _Quarantine]] = {}
 

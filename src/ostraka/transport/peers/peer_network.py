@@ -40,6 +40,9 @@ class PeerNetwork(Network, Protocol):
     def traffic(self) -> Mapping[NodeId, PeerTraffic]:
         """The counters of any peer."""
 
+    def send_sign_of_life(self, to: NodeId) -> None:
+        """Send an empty frame, which only adds to the peer's `received_bytes`."""
+
     def round_trip_times(self) -> dict[NodeId, float]:
         """The round-trip time to each connected member in seconds, if it can be measured."""
 

@@ -153,6 +153,9 @@ class TcpNetwork:
         else:
             self.traffic[to].send_failures += 1
 
+    def send_sign_of_life(self, to: NodeId) -> None:
+        self.send(to, b"")
+
     def bulk_bytes_from(self, peer: NodeId) -> int:
         return self.traffic[peer].bulk_bytes
 

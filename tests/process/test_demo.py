@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import os
 import pty
+import re
 import select
 import shutil
 import signal
@@ -95,6 +96,10 @@ def test_the_tour_shows_all_its_steps(temporary: Path) -> None:
     for text in ("etcdctl --endpoints=", "the leader of term", "leads term", "Restarted", "Nothing is left behind."):
         assert text in output, output
     assert output.count("is lost or doubled") == 2 and "follower" in output, output
+    frozen = output.partition("kill -STOP")[2]
+    assert re.search(r"(?s)leads term.*interrupted for \d+\.\d s.*kill -CONT.*caught up.*lost or doubled", frozen), (
+        output
+    )
     if took > WITHIN:
         pytest.skip(f"all steps are right, but took {took:.1f} s; an idle machine needs at most {WITHIN:.0f} s")
 
@@ -136,7 +141,12 @@ def test_an_unknown_engine_is_refused(name: str, capsys: pytest.CaptureFixture[s
 
 @pytest.mark.parametrize(
     ("line", "number"),
-    [("Starting", signal.SIGTERM), ("callers put and get", signal.SIGINT), ("kill -9", signal.SIGHUP)],
+    [
+        ("Starting", signal.SIGTERM),
+        ("callers put and get", signal.SIGINT),
+        ("kill -9", signal.SIGHUP),
+        ("kill -STOP", signal.SIGINT),
+    ],
 )
 def test_an_interrupted_tour_cleans_up(temporary: Path, line: str, number: signal.Signals) -> None:
     demo = begin(temporary)

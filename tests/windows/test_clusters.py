@@ -1,5 +1,7 @@
 """The demo, and the tutorial's cluster: TLS, the dashboard, a lost node, a backup and its restore."""
 
+import sys
+
 from ostraka.harness.cluster import free_ports
 from tests.windows.programs import OSTRAKA, URL, fetch
 
@@ -7,7 +9,9 @@ PATIENT = ("--timeout", 120)
 
 
 def test_the_demo_loses_no_write(launch):
-    assert "acknowledged writes is lost or doubled" in launch(*OSTRAKA, "demo").finish()
+    output = launch(*OSTRAKA, "demo").finish()
+    assert "acknowledged writes is lost or doubled" in output
+    assert ("this step is left out" if sys.platform == "win32" else "kill -STOP") in output
 
 
 def test_ctrl_c_ends_the_demo_with_its_nodes(launch):

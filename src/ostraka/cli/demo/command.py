@@ -1,4 +1,4 @@
-"""`ostraka demo`: runs a local cluster under load, kills its leader, and checks that no write is lost.
+"""`ostraka demo`: runs a local cluster under load, kills and freezes its leader, and checks that no write is lost.
 
 On a terminal, the cluster then continues with a live table and a dashboard until Ctrl-C. Elsewhere, the demo ends after
 the check. It deletes all its files, unless --data-dir is given.
@@ -117,7 +117,7 @@ def _grows(options: argparse.Namespace, directory: Path) -> bool:
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ostraka demo",
-        description="Run a local cluster under load, kill its leader, and check that no write is lost.",
+        description="Run a local cluster under load, kill and freeze its leader, and check that no write is lost.",
     )
     parser.add_argument(
         "--nodes",

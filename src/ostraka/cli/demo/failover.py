@@ -1,4 +1,4 @@
-"""The steps of `ostraka demo`: start a load, kill the leader, wait for a new one, and restart the old one."""
+"""The steps of `ostraka demo`: start a load, kill the leader and restart it, and then freeze the next leader."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ from ostraka.harness.cluster import START_TIMEOUT, ClusterFailed, MemberProcess
 from ostraka.harness.proxies import Proxied
 from ostraka.harness.recording import Recording
 from ostraka.model.ids import Index
+from ostraka.system.processes import needs_posix
 
 MIN_CALLERS: Final = 4  # Larger clusters have one caller for each node.
 REQUEST_PAUSE: Final = 0.002  # Seconds between two requests of a caller.
@@ -109,8 +110,11 @@ class FailoverDemo:
         self.cluster.sleep(STEP_PAUSE)
         self.print_table()
         leader, sample = self._leader()
-        if len(self.cluster.nodes) > 2:
-            self._fail_over(leader, sample)
+        tolerates_failure = len(self.cluster.nodes) > 2
+        if tolerates_failure:
+            self.say(f"kill -9 {leader.pid}: this was {leader.name}, the leader of term {sample.term}.")
+            self._fail_over(leader, sample, leader.kill)
+            self._verify([node for node in self.cluster.nodes if node is not leader], self.load)
             self.print_table()
         else:
             self.say(f"kill -9 {leader.pid}: this was {leader.name}. Without a majority, writes wait for its restart.")
@@ -118,31 +122,45 @@ class FailoverDemo:
             self.cluster.sleep(STEP_PAUSE / 2)
         self._restart(leader, max([sample.commit, *self._commits()]))
         self.cluster.sleep(STEP_PAUSE / 2)
+        if tolerates_failure:
+            self._freeze_leader()
         self.print_table()
         self._verify(self.cluster.nodes, self.load)
         self.say(f"{self.load.summary()}.")
         self.completed = True
 
-    def _fail_over(self, leader: MemberProcess, sample: Sample) -> None:
-        """Kill the leader, wait for a new one, and check that no write is lost."""
-        self.say(f"kill -9 {leader.pid}: this was {leader.name}, the leader of term {sample.term}.")
-        acknowledged, killed = self.load.acknowledged, time.monotonic()
+    def _freeze_leader(self) -> None:
+        """Suspend the leader until another one serves. Its ports stay open, so the others notice only its silence."""
+        if refusal := needs_posix("Freezing a leader", "this step is left out."):
+            self.say(refusal)
+            return
+        leader, sample = self._leader()
+        self.say(
+            f"kill -STOP {leader.pid}: the leader {leader.name} is frozen, and silent like a machine without power."
+        )
+        self._fail_over(leader, sample, partial(leader.set_paused, True))
+        self.say(f"kill -CONT {leader.pid}: {leader.name} runs again.")
+        goal = max([sample.commit, *self._commits()])
+        leader.set_paused(False)
+        self._await_catch_up(leader, goal)
+
+    def _fail_over(self, leader: MemberProcess, sample: Sample, fail: Callable[[], None]) -> None:
+        """Make the leader fail, wait for a new one, and print the interruption of the writes."""
+        acknowledged, failed = self.load.acknowledged, time.monotonic()
         self.load.longest_gap()
-        leader.kill()
-        others = [node for node in self.cluster.nodes if node is not leader]
+        fail()
 
         def elected() -> bool:
             leading = self.observers.leader()
             return leading is not None and leading[0] is not leader and leading[1].term > sample.term
 
-        self._wait_until(elected, ELECTION_TIMEOUT, f"none of the other {len(others)} nodes leads")
+        self._wait_until(elected, ELECTION_TIMEOUT, "no other node leads")
         successor, successor_sample = self._leader()
-        self.say(f"{successor.name} leads term {successor_sample.term}, {time.monotonic() - killed:.1f} s later.")
+        self.say(f"{successor.name} leads term {successor_sample.term}, {time.monotonic() - failed:.1f} s later.")
         goal = acknowledged + 10
         self._wait_until(lambda: self.load.acknowledged > goal, ELECTION_TIMEOUT, "the new leader accepts no writes")
         self.cluster.sleep(STEP_PAUSE / 2)
         self.say(f"Writes were interrupted for {self.load.longest_gap():.1f} s. They continue without {leader.name}.")
-        self._verify(others, self.load)
 
     def _commits(self) -> list[int]:
         """The commit index of each node that answers."""
@@ -151,9 +169,12 @@ class FailoverDemo:
 
     def _restart(self, node: MemberProcess, goal: Index) -> None:
         """Restart a node, and wait until it has applied the log up to this index."""
-        started = time.monotonic()
         self.cluster.launch(node)
         self.say(f"Restarted {node.name}, with process id {node.pid}.")
+        self._await_catch_up(node, goal)
+
+    def _await_catch_up(self, node: MemberProcess, goal: Index) -> None:
+        started = time.monotonic()
 
         def caught_up() -> bool:
             self.cluster.check()

@@ -31,6 +31,7 @@ class SecuredCluster(Cluster):
     def __init__(self, system: System, size: int = NODES, *, flags: Sequence[str] = ()) -> None:
         super().__init__(replace(system, tls=True), size, flags=flags)
         self._folders = self.directory / "init"
+        self.application_folder = self._folders / "app"
 
     def start(self) -> None:
         self._init(*[node.endpoint for node in self.nodes])
@@ -63,7 +64,7 @@ class SecuredCluster(Cluster):
         return flags
 
     def as_application(self, driver: Driver) -> Driver:
-        return replace(driver, options=(*driver.options, f"-certificate={self._folders / 'app'}"))
+        return replace(driver, options=(*driver.options, f"-certificate={self.application_folder}"))
 
 
 def _run(*command: str | Path) -> None:

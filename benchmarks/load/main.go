@@ -18,6 +18,7 @@
 //	repeat  the same for each line on stdin, with one line of results each;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go;
+//	outage  one put at a time, repeated until it succeeds: see outage.go;
 //	pods    the requests of Kubernetes' API servers: see pods.go.
 //
 // Without -untuned, it collects its garbage four times less often than Go would, which leaves more CPU to the servers.
@@ -63,12 +64,13 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, five-puts, clear, transact, stm, lock, renew, watch, careful, careless, jobs, repeat, operation or pods")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, five-puts, clear, transact, stm, lock, renew, watch, careful, careless, jobs, repeat, operation, outage or pods")
 	name := flag.String("operation", "", "for operation, pods and careless: its name")
 	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
 	jobs := flag.String("jobs", "", "for jobs and repeat: their list, as JSON")
 	older := flag.Int64("older", 0, "for operation and pods: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
+	timeout := flag.Duration("timeout", time.Second, "for outage: the timeout of each attempt")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
 	flag.IntVar(&work.callers, "callers", 1, "how many requests are under way at once")
 	flag.IntVar(&work.connections, "connections", 0, "over how many connections; 0: one for 16 callers")
@@ -84,7 +86,7 @@ func run() error {
 	flag.BoolVar(&work.lean, "lean", false, "for get and serializable-get: send the requests without grpc-go, which takes less CPU")
 	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
-	flag.DurationVar(&work.pause, "pause", 0, "for closed loops: the mean of a random pause before each request")
+	flag.DurationVar(&work.pause, "pause", 0, "for closed loops: the mean of a random pause before each request; for outage: the pause")
 	flag.BoolVar(&work.untuned, "untuned", false, "for closed loops: each client uses all endpoints in turn, and Go keeps its defaults")
 	flag.BoolVar(&work.popular, "popular", false, "for closed loops: choose keys by Zipf's law, instead of evenly")
 	flag.Parse()
@@ -114,6 +116,8 @@ func run() error {
 		return repeatJobs(nodes, *jobs, work)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
+	case "outage":
+		result, err = putSteadily(nodes, *timeout, work.pause)
 	case "pods":
 		result, err = servePods(nodes, *name, work, *older)
 	default:
@@ -133,35 +137,37 @@ func run() error {
 // An endpoint may be a list with commas, which its client uses in turn. A request is tried once, so failures are seen.
 func connect(endpoints []string, count int, options ...grpc.DialOption) ([]*clientv3.Client, error) {
 	clients := make([]*clientv3.Client, count)
-	var security *tls.Config
-	if strings.HasPrefix(endpoints[0], "https://") {
-		security = &tls.Config{InsecureSkipVerify: true} // The nodes' certificates are generated.
-		if certificate != "" {
-			pair, err := tls.LoadX509KeyPair(certificate+"/client.crt", certificate+"/client.key")
-			if err != nil {
-				return nil, err
-			}
-			security.Certificates = []tls.Certificate{pair}
-		}
-	}
-	name, password, _ := strings.Cut(login, ":")
 	for i := range clients {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints:       strings.Split(endpoints[i%len(endpoints)], ","),
-			DialTimeout:     5 * time.Second,
-			DialOptions:     options,
-			MaxUnaryRetries: 1,
-			TLS:             security,
-			Username:        name,
-			Password:        password,
-			Logger:          zap.NewNop(),
-		})
+		config, err := clientConfig(strings.Split(endpoints[i%len(endpoints)], ","))
+		if err != nil {
+			return nil, err
+		}
+		config.DialOptions = options
+		config.MaxUnaryRetries = 1
+		client, err := clientv3.New(config)
 		if err != nil {
 			return nil, fmt.Errorf("connect to %s: %w", endpoints[i%len(endpoints)], err)
 		}
 		clients[i] = client
 	}
 	return clients, nil
+}
+
+// clientConfig has the certificate and the login of the command line.
+func clientConfig(endpoints []string) (clientv3.Config, error) {
+	config := clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second, Logger: zap.NewNop()}
+	config.Username, config.Password, _ = strings.Cut(login, ":")
+	if strings.HasPrefix(endpoints[0], "https://") {
+		config.TLS = &tls.Config{InsecureSkipVerify: true} // The nodes' certificates are generated.
+		if certificate != "" {
+			pair, err := tls.LoadX509KeyPair(certificate+"/client.crt", certificate+"/client.key")
+			if err != nil {
+				return config, err
+			}
+			config.TLS.Certificates = []tls.Certificate{pair}
+		}
+	}
+	return config, nil
 }
 
 type nodeStatus struct {

@@ -13,13 +13,14 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ostraka.harness.cluster import Address, Cluster, MemberProcess
+from benchmarks.harness.network import create_hosts, host_addresses, on_host
+
+from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.harness.proxies import Link
 from ostraka.server.tasks.disk_space import RECOVERED_FREE_BYTES, RESERVE_BYTES
 
 INSIDE = "OSTRAKA_TEST_INSIDE"
 UNSHARE = ("unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
-NETWORK = "10.77.0"
 UNUSED_MAC_ADDRESS = "02:00:00:00:00:99"
 """A link-layer address that no interface has. Frames to this address are lost."""
 
@@ -49,29 +50,14 @@ class Namespaces(Cluster):
 
     def __init__(self, directory: Path, size: int, consensus: str, flags: Sequence[str]) -> None:
         super().__init__(directory, size, consensus=consensus, flags=flags)
-        self._create_nodes([Address(2379, 2380, f"{NETWORK}.{number}") for number in range(1, size + 1)])
-        run("mount", "-t", "tmpfs", "none", "/run")  # The command `ip netns` keeps the names of the namespaces there.
-        run("ip", "link", "set", "lo", "up")
-        run("ip", "link", "add", "name", "bridge", "type", "bridge")
-        run("ip", "addr", "add", f"{NETWORK}.254/24", "dev", "bridge")
-        run("ip", "link", "set", "bridge", "up")
+        self._create_nodes(host_addresses(size))
+        create_hosts(size)
         for node in self.nodes:
-            self._connect(node)
-
-    def _connect(self, node: MemberProcess) -> None:
-        name, outside = node.name, f"to-{node.name}"
-        run("ip", "netns", "add", name)
-        run("ip", "link", "add", "name", outside, "type", "veth", "peer", "name", "eth0", "netns", name)
-        run("ip", "link", "set", outside, "master", "bridge", "up")
-        run("ip", "-n", name, "addr", "add", f"{node.address.host}/24", "dev", "eth0")
-        run("ip", "-n", name, "link", "set", "eth0", "up")
-        run("ip", "-n", name, "link", "set", "lo", "up")
-        node.data.mkdir()
-        run("mount", "-t", "tmpfs", "-o", f"size={DISK_SIZE}", "none", node.data)
+            node.data.mkdir()
+            run("mount", "-t", "tmpfs", "-o", f"size={DISK_SIZE}", "none", node.data)
 
     def launch(self, node: MemberProcess, flags: Sequence[str] = ()) -> None:
-        prefix = ("nsenter", f"--net=/run/netns/{node.name}")
-        node.launch([*prefix, *self.command, *self.node_flags(node), *self.flags, *flags])
+        node.launch(on_host(node.name, [*self.command, *self.node_flags(node), *self.flags, *flags]))
 
     def stop(self) -> None:
         """Stop the nodes, and remove their disks. The nodes' logs are kept."""

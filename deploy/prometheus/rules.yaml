@@ -41,7 +41,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A certificate ends soon, or has ended.
+          summary: A certificate ends soon, has ended, or is used after its revocation.
           description: *doctor
 
       - alert: OstrakaSpaceLow

@@ -114,6 +114,30 @@ def test_a_lost_quorum_is_recovered(operator):
         operator.check()
 
 
+@pytest.mark.parametrize("revokes", [True, False])
+def test_members_that_return_after_a_recovery_serve_nothing_and_are_reported(operator, revokes):
+    first, *missing = operator.found()
+    for each in missing:
+        each.kill()
+        operator.forget(each)
+    recover(operator, first)
+    operator.start("n1")
+    for each in missing * revokes:
+        shutil.copytree(f"cluster/{each}", "folder")  # The missing machine does not get the list of revoked keys.
+        operator.follow("init --revoke n2", "recovery", renamed=("n2", each.name))
+        shutil.rmtree(f"cluster/{each}")
+        shutil.move("folder", f"cluster/{each}")
+    for each in missing:
+        each.start()
+    for each in missing:
+        assert "was recovered from this cluster" in operator.do(f"put k v --endpoints={each.endpoint}", code=1)
+    operator.advice(*("certificate", "have a revoked key") if revokes else ("history", "are refused: n2, n3"))
+    operator.do("put k v")
+    for each in missing:
+        each.kill()
+    until(lambda: not {"certificate", "history"} & {finding["kind"] for finding in operator.findings()})
+
+
 def found_with_data_nodes(operator, options=""):
     [member] = operator.found(1, OFTEN, options=options)
     return member, [operator.add_data_node(host) for host in ("db5.example.com", "db6.example.com")]

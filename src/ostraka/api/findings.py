@@ -34,7 +34,7 @@ KINDS: Final = {
     "short_history": "history was compacted early for lack of space",
     "data_dir": "a node's data is not in its configured directory",
     "audit_log": "a node's audit log drops lines",
-    "certificate": "a certificate ends soon, or has ended",
+    "certificate": "a certificate ends soon, has ended, or is used after its revocation",
     "backup_failed": "the last scheduled backup has failed",
     "backup_damaged": "a file of the incremental backups is damaged or missing",
     "backup_retention": "deleting old backups fails, or fewer are kept than the settings ask for",

@@ -69,7 +69,7 @@ FORKED_NODES: Final[bytes] = _rows(b"zd", "node: a forked `Node`", DIGEST | CATA
 RESTORED: Final[bytes] = _row(b"zf", "a mark that a restore has yet to raise the revision", DIGEST | CATALOG)
 FIRST_REVISION: Final[bytes] = _row(b"zg", "the revision to which a restore has raised the store", DIGEST | CATALOG)
 LAST_COMPACTION: Final[bytes] = _row(b"zh", "the `LastCompaction`", DIGEST)
-LINEAGE: Final[bytes] = _rows(b"zi", "the `Lineage`; number: the hash after that change", DIGEST | CATALOG)
+LINEAGE: Final[bytes] = _rows(b"zi", "the `Lineage`; number: its hash; `recovered`: cluster ids", DIGEST | CATALOG)
 LAST_KEYSPACE_IDS: Final[bytes] = _rows(b"zj", "the last ids; name: its next first revision", DIGEST | CATALOG)
 KEYSPACES: Final[bytes] = _rows(b"zk", "number: a sharded keyspace", DIGEST | CATALOG)
 LEASE_CLOCK: Final[bytes] = _row(b"zl", "the downtime that leases count, and a reading of the clock", DIGEST | CATALOG)
@@ -86,6 +86,9 @@ CONSENTS: Final[bytes] = _rows(b"zw", "voter: its latest statements; voter, dige
 EXPIRY_REPORTS: Final[bytes] = _rows(b"zx", "lease: with PBFT, its last `Renewal`", DIGEST | CATALOG)
 REPAIR_PERMIT: Final[bytes] = _row(b"zy", "the node that may repair its table", DIGEST | CATALOG)
 BACKUP_SERIES: Final[bytes] = _row(b"zz", "the `Series` of scheduled backups", DIGEST | CATALOG)
+
+# One of the rows of `LINEAGE`, so that earlier releases copy and compare it, too. No number is that long.
+RECOVERED_FROM: Final[bytes] = LINEAGE + b"recovered"
 
 DIGEST_RANGES: Final[tuple[Span, ...]] = DEFAULT_TABLE.ranges(DIGEST)
 CATALOG_RANGES: Final[tuple[Span, ...]] = DEFAULT_TABLE.ranges(CATALOG)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
+
+MAX_RECOVERIES: Final = 64  # The number of earlier clusters that a recovered one remembers. Their ids fit into a hello.
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):

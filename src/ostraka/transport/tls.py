@@ -35,7 +35,8 @@ TLS13_SUITES: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_
 """Cipher suites of TLS 1.3, which are always allowed, as in Go."""
 ALPN: Final = ("h2", "http/1.1")
 """Protocols of the clients' port, in order of preference. A reverse proxy offers both, and needs `h2` for gRPC."""
-_REVOKED_KEY: Final = "the key of the certificate was revoked (ostraka init --revoke)"
+_REVOKED: Final = "was revoked"
+_REVOKED_KEY: Final = f"the key of the certificate {_REVOKED} (ostraka init --revoke)"
 
 # `pem` is imported where files are read, since its library takes longer to load than the rest of TLS.
 
@@ -289,7 +290,7 @@ class Credentials:
 
     def _listed_as_revoked(self, certificate: pem.CertificateId) -> str:
         _, serial = certificate
-        return f"the certificate with the serial number {serial:x} was revoked ({self.config.flag('crl-file')})"
+        return f"the certificate with the serial number {serial:x} {_REVOKED} ({self.config.flag('crl-file')})"
 
     def _find_wrong_name(self, certificate: Certificate | None) -> str:
         config = self.config
@@ -503,6 +504,11 @@ def _as_pem(certificates: Sequence[pem.Certificate]) -> str:
     node could fail to reload its valid certificates.
     """
     return "".join(ssl.DER_cert_to_PEM_cert(certificate.data) for certificate in certificates)
+
+
+def is_revocation(reason: str) -> bool:
+    """True if this result of `Credentials.rejection_reason` is about a revoked key or certificate."""
+    return _REVOKED in reason
 
 
 def _key_names(connection: Any) -> list[str]:

@@ -41,7 +41,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.database import layout, lease, mvcc
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
-from ostraka.database.cluster import backup_series, buckets, catalog, keyspaces
+from ostraka.database.cluster import backup_series, buckets, catalog, keyspaces, lineage
 from ostraka.database.cluster.alarms import Alarms
 from ostraka.database.cluster.placement import known as known_placements
 from ostraka.database.commands import (
@@ -514,9 +514,13 @@ class Recovered:
         keys, leases, sessions = (sum(1 for _ in table.scan(*layout.span(prefix))) for prefix in prefixes)
         return Counts(keys, leases, sessions, len(self.database.read(ReadAuth(), self.table).users()))
 
+    def _clusters(self) -> list[int]:
+        """The id of the survivors' cluster, and those from which that was recovered."""
+        return [self.survivors[0].identity.cluster, *lineage.recovered_from(self.table)]
+
     def origin(self) -> bytes:
         """A hash of the recovered state."""
-        hasher = blake2b(_encode((self.survivors[0].identity.cluster, self.state.index)), digest_size=16)
+        hasher = blake2b(_encode((self._clusters(), self.state.index)), digest_size=16)
         for entry in self.log.entries:
             hasher.update(_encode(entry))
         return hasher.digest()
@@ -547,6 +551,7 @@ class Recovered:
             deletions.removed_from.clear()
             commit()
         backup_series.begin_recovered(table)
+        lineage.begin_recovered(table, self._clusters())
         alarms = Alarms(TrackedTable(table))
         alarms.forget({member for _, member in alarms.raised})
         row = table.get(STATE_KEY)

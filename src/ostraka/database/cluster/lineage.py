@@ -1,7 +1,8 @@
 """The lineage of the catalog as a chain of hashes, and the nodes whose lineage has forked from it.
 
 The row `zi` holds the present `Lineage`, and a row `zi` and a number the hash after that change. A row `zd` and an id
-holds a forked `Node`. (docs/decisions/0040-a-cluster-knows-its-lineage.md)
+holds a forked `Node`. The row `zirecovered` lists the clusters from which this one was recovered.
+(docs/decisions/0040-a-cluster-knows-its-lineage.md)
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from ostraka.database.cluster.members import known_members
 from ostraka.database.commands import Command, Done, Node, SetForked
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import NodeId
-from ostraka.model.lineage import Lineage
+from ostraka.model.lineage import MAX_RECOVERIES, Lineage
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry, Kind
 
@@ -81,6 +82,17 @@ def extend(table: TrackedTable, entry: Entry, changes: Sequence[Command]) -> Non
         # A keyspace that is created again after a restore is another one. Process incarnations tell them apart.
         content = last, entry.index, entry.stamp, entry.members, [batch.life for batch in entry.batches], changes
         _put(table, Lineage(last.identity, last.changes + 1, _hash(content)))
+
+
+def recovered_from(catalog: CatalogView) -> tuple[int, ...]:
+    """The ids of the clusters from which `ostraka recover` has made this one, the newest first."""
+    row = catalog.get(layout.RECOVERED_FROM)
+    return () if row is None else msgspec.msgpack.decode(row, type=tuple[int, ...])
+
+
+def begin_recovered(table: Table, clusters: Sequence[int]) -> None:
+    """Store `recovered_from` in a first state. No command reads or changes it, so it needs no command version."""
+    table.put(layout.RECOVERED_FROM, _encode(clusters[:MAX_RECOVERIES]))
 
 
 def forked_nodes(table: Table) -> dict[NodeId, Node]:

@@ -2,6 +2,7 @@
 
 | the foreign node | this node refuses | until |
 |---|---|---|
+| is a successor: see `successors` | all calls | that member is back |
 | has taken a member's place, and no leader is left | all calls | a leader of its own lineage answers |
 | leads a cluster in which this node has taken a member's place | all calls | it stops calling |
 | has forked from this lineage | sharded keyspaces and buckets | it is removed, or fits again |
@@ -23,6 +24,7 @@ from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
+from ostraka.node.handshake.successors import FILE_PREFIX, Successors
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import spawn
@@ -52,15 +54,17 @@ class _ForeignNode(NamedTuple):
 class ForeignNodes:
     """The foreign nodes that this node has met, and the forked nodes in its catalog."""
 
-    def __init__(self, host: Host, catalog: Group) -> None:
+    def __init__(self, host: Host, catalog: Group, successors: Successors) -> None:
         self._host: Final = host
         self._catalog: Final = catalog
+        self._successors: Final = successors
         self._met: dict[NodeId, _ForeignNode] = {}
         self._callers: dict[str, Instant] = {}  # Distrusted callers, which have no id, and their last calls.
+        self._revoked: dict[str, Instant] = {}  # The same for callers with revoked keys.
         self._is_orphaned = host.descriptors.get(_ORPHANED_KEY) is not None
         catalog.notice_observers.append(self._applied)
-        catalog.on_installed.append(self._update)
-        self._update()
+        catalog.on_installed.append(self.update)
+        self.update()
 
     def add(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
         if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
@@ -74,7 +78,7 @@ class ForeignNodes:
         )
         if earlier or len(self._met) < nodes.MAX_NODES:
             self._met[peer] = _ForeignNode(greeting.name, rejection, is_competitor, self._host.clock.now())
-            self._host.attempt(self._update)
+            self._host.attempt(self.update)
 
     def add_distrusted(self, peer: NodeId, address: str) -> None:
         """Add a node with a certificate of another authority. `peer`: the node whose place it has; 0: it has called."""
@@ -83,27 +87,44 @@ class ForeignNodes:
             self._met[peer] = _ForeignNode(name, Rejection.OTHER_CLUSTER, False, now)
         elif name in self._callers or len(self._callers) < MAX_NAMED:
             self._callers[name] = now
-        self._host.attempt(self._update)
+        self._host.attempt(self.update)
+
+    def add_revoked(self, address: str) -> None:
+        """Add a caller with a revoked key. Its connection ends before it can name its lineage."""
+        if address in self._revoked or len(self._revoked) < MAX_NAMED:
+            self._revoked[address] = self._host.clock.now()
+            self._host.attempt(self.update)
 
     def forget(self, peer: NodeId) -> None:
         if self._met.pop(peer, None):
-            self._host.attempt(self._update)
+            self._host.attempt(self.update)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:
-            self._update()
+            self.update()
 
-    def _update(self) -> None:
+    def update(self) -> None:
+        """Bring the suspension and the findings up to date. Raises StorageError."""
         host, forked = self._host, self._forked()
         if not self._is_orphaned and self._has_lost_members():
             self._set_orphaned(True)
         contenders = [node.name for node in self._met.values() if node.is_competitor]
         others = [node.name for peer, node in self._met.items() if peer not in forked] + list(self._callers)
         total = _ORPHANED if self._is_orphaned else _replaced(contenders) if contenders else None
+        if places := self._successors.places():
+            total = _superseded(self._name_of(place) for place in places)
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
         host.report("strangers", _refused(others) if others and total is None else None)
-        if self._met or self._callers or host.suspension:
+        host.report("certificate revoked", _revoked(self._revoked) if self._revoked else None)
+        if self._needs_checks():
             spawn(host, self._follow(), key=self)
+
+    def _needs_checks(self) -> bool:
+        return bool(self._met or self._callers or self._revoked or self._host.suspension)
+
+    def _name_of(self, member: NodeId) -> str:
+        node = nodes.find(self._catalog.table, member)
+        return node.name if node is not None and node.name else f"{member:x}"
 
     def _forked(self) -> dict[NodeId, str]:
         """The names of the forked nodes that were not removed."""
@@ -130,12 +151,13 @@ class ForeignNodes:
         self._host.flusher.flush_after_turn()
 
     def _follow(self) -> Waits[None]:
-        while self._met or self._callers or self._host.suspension:
+        while self._needs_checks():
             yield Pause(self._catalog.engine.settings.heartbeat)
             oldest = self._host.clock.now() - STRANGER_TIMEOUT
             self._met = {peer: node for peer, node in self._met.items() if node.met_at > oldest}
             self._callers = {name: met_at for name, met_at in self._callers.items() if met_at > oldest}
-            self._update()
+            self._revoked = {address: met_at for address, met_at in self._revoked.items() if met_at > oldest}
+            self.update()
             if self._catalog.leader:
                 spawn(self._host, self._ask_members(), key=(self, "request"))
 
@@ -143,7 +165,7 @@ class ForeignNodes:
         if self._is_orphaned:
             yield Wait(self._catalog.read_index)
             self._set_orphaned(False)
-            self._update()
+            self.update()
         elif (command := self._next_command()) is not None:
             yield proposal(self._catalog, command)
 
@@ -168,6 +190,16 @@ def _fork(names: Iterable[str]) -> Problem:
     )
 
 
+def _superseded(names: Iterable[str]) -> Problem:
+    return Problem(
+        f"the node at the address of {_listed(names)} was recovered from this cluster, and has taken its place",
+        "stop this member, and take it out of all endpoints; to return to this cluster instead, stop the recovered "
+        f"one, delete the files `{FILE_PREFIX}*` in the members' data directories, and restart the members "
+        "(docs/reference/copied-disks.md)",
+        outage=True,
+    )
+
+
 def _replaced(names: Iterable[str]) -> Problem:
     return Problem(
         f"this member has begun another lineage at the place of a member of a running cluster, led by {_listed(names)}",
@@ -181,6 +213,13 @@ def _refused(names: Iterable[str]) -> Problem:
     return Problem(
         f"these nodes have another lineage than this cluster, and are refused: {_listed(names)}",
         f"stop them, save the data that you need with {_SAVE}, and add them again with new directories",
+    )
+
+
+def _revoked(addresses: Iterable[str]) -> Problem:
+    return Problem(
+        f"these callers of its peer port have a revoked key, and are refused: {_listed(addresses)}",
+        "stop them, since former nodes may still serve clients; block the addresses that are not yours",
     )
 
 

@@ -24,6 +24,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.handshake.clones import Clones
 from ostraka.node.handshake.foreign_nodes import ForeignNodes
+from ostraka.node.handshake.successors import Successors
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
@@ -38,9 +39,11 @@ class PeerGate:
         self._host: Final = host
         self._catalog: Final = catalog
         self._name: Final = name[:MAX_NAME_LENGTH]
-        self._foreign_nodes: Final = ForeignNodes(host, catalog)
+        self._successors: Final = Successors(host, catalog)
+        self._foreign_nodes: Final = ForeignNodes(host, catalog, self._successors)
         self._clones: Final = Clones(host, incarnation)
         self._lineage = lineage.current(catalog.table)
+        self._recovered_from = lineage.recovered_from(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
         self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.
         self._lost: Final[dict[NodeId, Lineage]] = {}  # The peers that were still ahead after it.
@@ -49,17 +52,20 @@ class PeerGate:
 
     def greeting(self) -> Greeting:
         clones, leads = self._clones, self._catalog.role == "leader"
-        return Greeting(
-            self._name, self._lineage, self._is_registered, leads, clones.incarnation, clones.age(), clones.is_at_url
-        )
+        process = clones.incarnation, clones.age(), clones.is_at_url
+        return Greeting(self._name, self._lineage, self._is_registered, leads, *process, self._recovered_from)
 
     def rejection(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         if self._host.stopped:
             return Rejection.NONE
         try:
             if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a lineage of its own.
-                return self._clones.rejection(peer, greeting) or self._compare(peer, disk, greeting)
-            return self._compare(peer, disk, greeting) or self._clones.rejection(peer, greeting)
+                rejection = self._clones.rejection(peer, greeting) or self._compare(peer, disk, greeting)
+                if not rejection and self._successors.forget(peer):
+                    self._foreign_nodes.update()
+            else:
+                rejection = self._compare(peer, disk, greeting) or self._clones.rejection(peer, greeting)
+            return rejection or self._rejection_if_superseded(peer)
         except StorageError as failure:
             self._host.fail(failure)
             return Rejection.NONE
@@ -72,12 +78,31 @@ class PeerGate:
         elif rejection in (Rejection.FORKED, Rejection.FOREIGN, Rejection.OTHER_CLUSTER):
             self._foreign_nodes.add(peer, greeting, rejection)
 
+    def answered(self, called: NodeId, greeting: Greeting) -> None:
+        def check() -> None:
+            if self._successors.add(called, greeting):
+                self._foreign_nodes.update()
+                for peer in sorted(self._host.connected):
+                    self._host.network.disconnect(peer)
+
+        self._host.attempt(check)
+
     def distrusted(self, peer: NodeId, address: str) -> None:
         self._foreign_nodes.add_distrusted(peer, address)
+
+    def revoked(self, address: str) -> None:
+        self._foreign_nodes.add_revoked(address)
 
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
         self._foreign_nodes.forget(peer)
         self._clones.linked(peer, greeting)
+
+    def _rejection_if_superseded(self, peer: NodeId) -> Rejection:
+        """A member that knows of a successor has no links, so it helps no other node to commit anything.
+
+        It only catches up with a peer that is ahead, which may know that the successor's address is no member's now.
+        """
+        return Rejection.OTHER_CLUSTER if peer not in self._ahead and self._successors.places() else Rejection.NONE
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Rejection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
@@ -134,6 +159,8 @@ class PeerGate:
             self._lost[peer] = greeting.lineage
             self._compare(peer, self._disk_of(peer), greeting)
             self._host.network.disconnect(peer)  # The next handshake tells it the reason.
+        elif self._rejection_if_superseded(peer):
+            self._host.network.disconnect(peer)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         # A restarted member applies its log only when a leader tells it to. So only the table can protect it from a
@@ -146,6 +173,7 @@ class PeerGate:
         own, before = self._host.identity, self._lineage
         self._is_registered = self._is_registered or self._disk_of(own.member) == own.disk
         self._lineage = lineage.current(self._catalog.table)
+        self._recovered_from = lineage.recovered_from(self._catalog.table)
         if self._lineage != before:
             self._host.flusher.flush_soon()
             for peer in [

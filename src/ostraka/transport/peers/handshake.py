@@ -7,17 +7,19 @@ node may refuse with a reason, which both log.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import SECOND, NodeId
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.network import Channel, Gate
 from ostraka.transport.peers.wire import Greeting, Hello, Rejection, Roster
 
 if TYPE_CHECKING:
     from ostraka.transport.peers.peer_connection import PeerConnection
+
+FIRST_CALLS_TIMEOUT: Final = 2.0  # Seconds for which a starting member waits for silent ones: see `_must_wait`.
 
 
 def handle_hello(link: PeerConnection, frame: bytes) -> bool:
@@ -37,6 +39,9 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
         return refuse(link, "this is not an Ostraka peer port")
     if hello.channel == wire.NEWCOMER and not link.is_caller:
         return _answer_newcomer(link, hello)
+    if _must_wait(link, hello):
+        link.network.first_calls.add_done_callback(lambda _: _continue(link, frame))
+        return True
     if hello.member in link.network.members:
         link.name = link.network.members[hello.member] or f"member {hello.member:x}"
     gate, greeting = link.network.gate, _believed_greeting(link, hello)
@@ -71,6 +76,22 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
     return not link.is_closed_here
 
 
+def _must_wait(link: PeerConnection, hello: Hello) -> bool:
+    """True if both nodes have just started. They would elect a leader before they know of a recovered cluster.
+
+    A peer that has run for longer has made its own calls, so the restart of a single member never waits.
+    """
+    if link.network.first_calls.done() or not isinstance(hello, wire.PeerHello) or hello.greeting is None:
+        return False
+    is_new = hello.greeting.age < FIRST_CALLS_TIMEOUT * SECOND
+    return is_new and hello.cluster == link.network.hello.cluster and not hello.refusal
+
+
+def _continue(link: PeerConnection, frame: bytes) -> None:
+    if not (link.established or link.is_closed_here or link.closed.done()) and link.network.receiver is not None:
+        handle_hello(link, frame)
+
+
 def _believed_greeting(link: PeerConnection, hello: Hello) -> Greeting | None:
     """The greeting of a hello, unless another member may have sent it."""
     if link.proof is not None:
@@ -87,6 +108,8 @@ def _ask_gate(link: PeerConnection, gate: Gate, hello: Hello, greeting: Greeting
         return Rejection.NONE
     link.peer_incarnation = greeting.life
     if hello.cluster != network.hello.cluster:  # If it was called, it has taken the place of that node.
+        if link.is_caller:
+            gate.answered(link.peer, greeting)
         gate.refused(link.peer or hello.member, greeting, Rejection.OTHER_CLUSTER)
     elif isinstance(hello, wire.PeerHello) and hello.refusal:
         gate.refused(hello.member, greeting, hello.objection)

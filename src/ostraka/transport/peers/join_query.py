@@ -112,7 +112,9 @@ async def _greeted(
 
 def _decode_response(frame: bytes) -> Hello:
     hello = wire.decode_hello(frame)
-    return wire.decode_empty_hello(frame) if hello.refusal == wire.NO_DATA else hello
+    if hello.refusal == wire.NO_DATA:
+        return wire.decode_empty_hello(frame)
+    return wire.decode_peer_hello(frame) if hello.refusal and not (hello.removed or hello.disowned) else hello
 
 
 async def _read_frame(reader: asyncio.StreamReader) -> bytes:

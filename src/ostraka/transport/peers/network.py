@@ -48,8 +48,14 @@ class Gate(Protocol):
     def refused(self, peer: NodeId, greeting: Greeting, rejection: Rejection) -> None:
         """The peer has refused this node, or belongs to another cluster."""
 
+    def answered(self, called: NodeId, greeting: Greeting) -> None:
+        """This node has called a peer's address, and a node of another cluster has answered."""
+
     def distrusted(self, peer: NodeId, address: str) -> None:
         """Note a certificate of an unknown authority at this address. `peer`: the called node; 0: a caller."""
+
+    def revoked(self, address: str) -> None:
+        """Note a caller with a revoked key or certificate."""
 
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
         """Note a new link, after both nodes have accepted each other."""

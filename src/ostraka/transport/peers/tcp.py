@@ -15,6 +15,7 @@ import socket
 import ssl
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
@@ -26,7 +27,8 @@ from ostraka.system.loops import serve_socket
 from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.dialing import dial, is_refusal, show_certificate
-from ostraka.transport.peers.join_query import call_node
+from ostraka.transport.peers.handshake import FIRST_CALLS_TIMEOUT
+from ostraka.transport.peers.join_query import PeerRefusal, call_node
 from ostraka.transport.peers.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peers.peer_connection import MAX_UNIDENTIFIED, PEER_TIMEOUT, PeerConnection
 from ostraka.transport.peers.peer_network import TellRoster, TunnelOpened
@@ -47,6 +49,7 @@ CONNECT_BACK_DELAY = 2.0  # Seconds without a connection after which the member 
 REDIAL_ATTEMPTS: Final = 3  # A dying process may still accept a connection, just before its port closes.
 REDIAL_PAUSE: Final = 0.005  # Seconds between these attempts.
 MAX_REPORT_DELAY = 0.1  # Seconds for which the report of a lost connection waits for these attempts.
+assert FIRST_CALLS_TIMEOUT < PEER_TIMEOUT, "a handshake waits for the first calls"
 
 
 log = logging.getLogger("ostraka.peers")
@@ -105,11 +108,34 @@ class TcpNetwork:
         self._unflushed: list[PeerConnection] = []
         self._is_corked = False  # True from `cork` to `flush`: no callback for `flush` is needed.
         self._starting: asyncio.Task[None] | None = None
+        self.first_calls: asyncio.Future[None] = loop.create_future()  # From `start` on: see `_call_all_members`.
         self._problems: dict[str, list[str]] = {}  # The last two of each peer: its calls and ours fail in turn.
 
     def start(self, receiver: Receiver) -> None:
         self.receiver = receiver
+        self.first_calls = self.loop.create_task(self._call_all_members())
         self._starting = self.loop.create_task(self._listen())
+
+    async def _call_all_members(self) -> None:
+        """At a member's restart, show the gate any nodes of other clusters that answer at the members' addresses."""
+
+        async def call(gate: Gate, member: NodeId) -> None:
+            try:
+                (await self._call_beside(member, None, self.hello)).close()
+            except PeerRefusal as refusal:
+                hello = refusal.hello
+                if hello.cluster != self.hello.cluster and isinstance(hello, wire.PeerHello) and hello.greeting:
+                    gate.answered(member, hello.greeting)
+            except OSError:
+                pass  # `_keep_connected` logs persistent problems.
+
+        # A data node has no `member_url`. Where members have keys, they may lie.
+        if self.gate is None or not self.member_url or self.keys is not None or not self.has_registered_disk():
+            return
+        members = [member for member in sorted(self.members) if not self.data_node_url(member)]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_CALLS_TIMEOUT):
+                await asyncio.gather(*[call(self.gate, member) for member in members])
 
     def start_without_data(self) -> None:
         """Listen before this member has an identity: tell new members that it has no data, and refuse all others."""
@@ -253,6 +279,7 @@ class TcpNetwork:
         self.receiver = None
         if self._starting is not None:
             self._starting.cancel()
+        self.first_calls.cancel()
         servers, self._servers = self._servers, []
         for server in servers:
             if isinstance(server, asyncio.Server):

@@ -150,7 +150,9 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
         else:
             print(f"Log in as root, whose new password is in {shell_word(config.data_dir / ROOT_PASSWORD_FILE)}.")
         print(f"Check the users and roles. If the database needs no login, run `{disable}`.")
-    print("Never start the members of the old cluster again.")
+    print(
+        "Never start the members of the old cluster again. Fence the missing ones, and take them out of all endpoints."
+    )
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     remaining = [node for node in nodes.known(recovered.catalog) if node.state is not NodeState.REMOVED]
     if data_nodes := sorted(node.name for node in remaining if not node.is_member):

@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 
 from ostraka import recipes
-from ostraka.client import AsyncClient, unique
+from ostraka.client import AsyncClient, Get, Order, Put, SortBy, Txn, unique
 from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
 from ostraka.recipes import saga_worker
@@ -18,7 +18,7 @@ from ostraka.storage.table.table import Table
 from tests.simulation.programs.transaction_programs import User
 
 from .one_member import simulate
-from .requests import REQUESTS, Data
+from .requests import REQUESTS, Data, in_batches
 
 pytestmark = pytest.mark.medium
 
@@ -83,6 +83,35 @@ def test_ten_times_the_data_cost_at_most_twice_the_work(work, keyspace):
     simulate(program())
     assert few["KV/Range: a page", "rows"] > 10 and few["KV/Range: a page", "bytes"] > 200
     assert not {name: (few[name], many[name]) for name in few if many[name] > 2 * few[name]}
+
+
+OLDEST = Get(prefix="queue/", limit=1, order=Order.ASCEND, sort_by=SortBy.CREATE_REVISION)
+
+
+@pytest.mark.parametrize(
+    ("keyspace", "read"),
+    [("", OLDEST), ("sharded", OLDEST), ("sharded", Get(prefix="queue/", count_only=True))],
+    ids=["Mutex", "sharded Mutex", "sharded count"],
+)
+def test_a_clients_txn_that_joins_a_queue_does_not_read_the_queue(work, keyspace, read):
+    async def rows_of_txn(client):
+        work.clear()
+        await client.commit(Txn().then(Put("queue/new", ""), read).otherwise(read))
+        return work["rows"]
+
+    async def program():
+        async with AsyncClient("n1:2379") as admin, AsyncClient("n1:2379", keyspace=keyspace) as client:
+            if keyspace:
+                await Data(admin, 0).call("Keyspaces/Create", name=keyspace, sharded=True)
+            for key in ("queue/first", "queue/second"):  # The index needs oldest keys with revisions of their own.
+                await client.put(key, "")
+            for size in (FEW, 10 * FEW):
+                await in_batches(client, [Put(f"queue/{number:04}", "") for number in range(size)])
+                rows.append(min([await rows_of_txn(client) for _ in range(ATTEMPTS)]))
+
+    rows = []
+    simulate(program())
+    assert rows[1] <= 2 * rows[0]
 
 
 @pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])

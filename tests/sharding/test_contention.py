@@ -57,7 +57,7 @@ def test_all_callers_of_a_mutex_join_its_queue_with_few_commands(start, end, has
     found = [each.responses[1] for each in sorted(finish(*started), key=lambda each: each.revision)]
     assert [each.count for each in found] == list(range(1, callers + 1))
     assert {each.kvs[0].create_revision for each in found} == {found[0].revision}
-    assert sum(commands) < callers * (20 if has_session else 1)
+    assert sum(commands) < callers
 
 
 def test_a_change_of_users_after_the_commit_does_not_repeat_the_transaction():

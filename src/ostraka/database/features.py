@@ -144,6 +144,7 @@ class Feature(Enum):
     BOOT_CLOCK = VERSION_18, "TTLs that measure downtime by the boot clock", "each member has its own timers for leases"
     FENCED_READS = VERSION_18, "fences that also stop reads"
 
+    LAST_READS_IN_SESSIONS = VERSION_19, "stored replies without a transaction's last reads"
     SIGNS_OF_LIFE = VERSION_19, "signs of life between nodes", "a faulty member could send them and do nothing else"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

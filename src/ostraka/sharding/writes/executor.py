@@ -76,11 +76,8 @@ class Executor:
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
     ) -> Work[Response | Failure]:
         """See `Coordinator.execute`."""
-        if session is None and isinstance(command, Txn):  # A session would store a reply without the last reads.
-            success = command.success[:-1] if _read_of_own_queue(command) else _without_final_counts(command.success)
-            failure = _without_final_counts(command.failure)
-            if len(success) + len(failure) < len(command.success) + len(command.failure):
-                return self._write_then_read(command, Txn(command.compares, success, failure))
+        if isinstance(command, Txn) and (shortened := _without_last_reads(command)) is not command:
+            return self._write_then_read(command, shortened, session)
         return self._write(command, session, ticket)
 
     def query(self, command: Txn, share: Share) -> Work[Response | Failure]:
@@ -95,17 +92,21 @@ class Executor:
         response, _ = yield from Evaluation(self._ledger, snapshot, command, share).run()
         return response if isinstance(response, Failure) else with_revision(response, snapshot.timestamp)
 
-    def _write_then_read(self, command: Txn, shortened: Txn) -> Work[Response | Failure]:
+    def _write_then_read(
+        self, command: Txn, shortened: Txn, session: SessionRequest | None
+    ) -> Work[Response | Failure]:
         """Commit a transaction without its last reads, and answer those at the commit's timestamp.
 
         The results are the same, but need no locks. So the callers of etcd's `Mutex` have no conflicts, and a count
-        does not read its keys.
+        does not read its keys. A session stores the reply without these reads, so a retry repeats them.
         """
-        done = yield from self._write(shortened, None, None)
+        # An older member would answer a retry with the stored reply as it is.
+        may_shorten = session is None or self._attempts.knows(Feature.LAST_READS_IN_SESSIONS)
+        done = yield from self._write(shortened if may_shorten else command, session, None)
         if not isinstance(done, TxnDone):
             return done
         responses = list(done.responses)
-        for query in (command.success if done.succeeded else command.failure)[len(responses) :]:
+        for query in missing_reads(command, done):
             assert isinstance(query, Range), "only reads were left out"
             try:
                 result = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
@@ -183,6 +184,21 @@ def _reevaluate(
 ) -> Work[Terms | None]:
     response, needed = yield from evaluation.run_again(leases)
     return in_session(terms, terms.session, response) if needed == footprint else None
+
+
+def missing_reads(command: Txn, done: TxnDone) -> tuple[Operation | None, ...]:
+    """The last reads of a command, if its result was made without them. A stored result may be another command's."""
+    shortened = _without_last_reads(command)
+    whole, executed = (command.success, shortened.success) if done.succeeded else (command.failure, shortened.failure)
+    return whole[len(executed) :] if len(done.responses) == len(executed) else ()
+
+
+def _without_last_reads(command: Txn) -> Txn:
+    """The command without the reads that can follow its commit; the same object if it has none."""
+    success = command.success[:-1] if _read_of_own_queue(command) else _without_final_counts(command.success)
+    failure = _without_final_counts(command.failure)
+    is_shorter = len(success) + len(failure) < len(command.success) + len(command.failure)
+    return Txn(command.compares, success, failure) if is_shorter else command
 
 
 def _without_final_counts(branch: tuple[Operation | None, ...]) -> tuple[Operation | None, ...]:

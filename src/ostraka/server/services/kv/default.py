@@ -37,6 +37,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.database.txn import wants_previous_ranges
@@ -48,6 +49,7 @@ from ostraka.model.requests import Request
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, has_unread_reply, note_long_reply
 from ostraka.server.rpc.calls import PendingCall, Rpc
+from ostraka.server.rpc.commands import feature_refusal
 from ostraka.server.rpc.keyspaces.kv import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
@@ -107,32 +109,33 @@ class DefaultKV(KeyspaceKV):
         if not isinstance(command, Put):
             if wants_previous_ranges(command):
                 return self._write_with_previous(rpc, command, expected)
-            if (
-                isinstance(command, Txn)
-                and _joins_waiters(command)
-                and not (request.client or rpc.member.group.byzantine)
-            ):
-                return self._write_then_read(rpc, command)
+            if isinstance(command, Txn) and _joins_waiters(command) and not rpc.member.group.byzantine:
+                return self._write_then_read(rpc, command, request.client != 0)
         propose_write(rpc, self._reservations, command, request, expected)
         return None
 
-    def _write_then_read(self, rpc: Rpc, command: Txn) -> Steps[Result]:
+    def _write_then_read(self, rpc: Rpc, command: Txn, has_session: bool) -> Steps[Result]:
         """Propose a transaction that `_joins_waiters` without its read, and answer that at the revision of the put.
 
-        In the log, each member would read all waiters. Here, one member uses its index. A session must store the whole
-        reply, and PBFT's members must agree on it, so they can't take this way.
+        In the log, each member would read all waiters. Here, one member uses its index. A session stores the reply
+        without the read, so a retry repeats it. PBFT's members must agree on the whole reply, and can't take this way.
         """
         put, query = command.success
         assert isinstance(query, Range)
-        proposed = replace(command, success=(put,))
+        # An older member would answer a retry with the stored reply as it is.
+        may_shorten = not has_session or feature_refusal(self._member, Feature.LAST_READS_IN_SESSIONS) is None
+        proposed = replace(command, success=(put,)) if may_shorten else command
         encoded: bytes = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
         done = decode_reply(encoded)
         if not isinstance(done, TxnDone):
             return _refusal_for(done)
-        if done.succeeded:
+        if done.succeeded and len(done.responses) == 1:
+            # For a stored reply, the log has checked no permission.
+            if has_session and self._member.access.command_refusal(rpc.call, command) is not None:
+                raise CallRefused(TIMED_OUT, RESULT_LOST)
             result = self._member.query(replace(query, revision=done.revision))
             if not isinstance(result, RangeDone):
-                # The member has failed, or the same entry has compacted the revision.
+                # The member has failed, or the revision is compacted already.
                 raise CallRefused(TIMED_OUT, RESULT_LOST)
             done = replace(done, responses=(*done.responses, replace(result, revision=done.revision)))
         return response_of(self._member.packer, done)

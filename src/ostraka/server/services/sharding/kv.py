@@ -56,6 +56,9 @@ from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_si
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
 from ostraka.sharding.tickets import Ticket
+from ostraka.sharding.writes.executor import RESULT_LOST, missing_reads
+from ostraka.translation.operations import txn_of
+from ostraka.translation.refusals import TIMED_OUT
 
 T = TypeVar("T")
 _Points = list[tuple[Rpc, Read]]
@@ -291,6 +294,7 @@ def _write_in_session(rpc: Rpc, command: Command, ticket: Ticket | None = None) 
     )
     if done == PERMISSION_DENIED:
         done = yield from _deny_in_session(rpc)
+        _require_whole(command, done)
     return (yield from _response_to(rpc, type(command), done))
 
 
@@ -302,6 +306,11 @@ def find_earlier_write(kind: type, rpc: Rpc, message: bytes) -> Steps[Result]:
         return None
     rpc.writes = True
     done = yield from _deny_in_session(rpc)
+    if kind is Txn and isinstance(done, TxnDone):
+        try:
+            _require_whole(txn_of(etcd.TxnRequest.FromString(message)), done)
+        except DecodeError:
+            return None
     return None if done == SESSION_UNKNOWN else (yield from _response_to(rpc, kind, done))
 
 
@@ -331,6 +340,12 @@ def _deny_in_session(rpc: Rpc) -> Steps[Any]:
         if coordinator.knows(Feature.SHARDED_SESSIONS)
         else PERMISSION_DENIED
     )
+
+
+def _require_whole(command: Command, stored: Any) -> None:
+    """Raise CallRefused if the stored result for a denied request lacks reads. Its user may not make them."""
+    if isinstance(command, Txn) and isinstance(stored, TxnDone) and missing_reads(command, stored):
+        raise CallRefused(TIMED_OUT, RESULT_LOST)
 
 
 def _session_request(rpc: Rpc) -> SessionRequest:

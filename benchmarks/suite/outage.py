@@ -116,7 +116,7 @@ def outage_table(role: str, reports: Mapping[Caller, Mapping[str, Sequence[Repor
 
 def main() -> None:
     parser = new_parser(__doc__)
-    parser.add_argument("--tries", type=positive_int, default=7, help="for each role and system")
+    parser.add_argument("--tries", type=positive_int, default=5, help="for each role and system")
     parser.add_argument("--roles", nargs="+", choices=ROLES, default=ROLES, help="of the silent member")
     parser.add_argument("--timeout", type=positive, default=0.5, help="seconds for each attempt of a put")
     parser.add_argument("--consensus", choices=("raft", "multipaxos"), default="raft")

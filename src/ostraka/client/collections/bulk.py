@@ -2,13 +2,14 @@
 
 One batch is in memory, and batches are committed in order. So after an error, one number tells how far the call came.
 
-Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collections/test_delete_many.py.
+Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collections/test_delete_many.py,
+          tests/client/collections/test_step_bytes.py.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, ClassVar, Final, Generic, NamedTuple
@@ -21,9 +22,10 @@ from ostraka.client.collections.rewrite import Converter, Rewrite
 from ostraka.client.collections.row_deletion import delete_in_steps
 from ostraka.client.collections.row_types import EncodedRow, Row
 from ostraka.client.collections.scanning import Found
-from ostraka.client.collections.steps import STEP_BYTES, in_parts
+from ostraka.client.collections.steps import FIRST_PAGE_ROWS, STEP_BYTES, in_parts, rows_per_step
 from ostraka.client.collections.zones import ZoneMismatch
 from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
+from ostraka.client.transactions import Result
 from ostraka.errors import AlreadyExists, NotExecuted, OutcomeUnknown, PartlyDeleted, PartlyStored, TooLarge
 from ostraka.system.signals import is_from_signal
 
@@ -37,12 +39,19 @@ class _Written(NamedTuple):
     refusal: Exception | None  # The error of the next row.
 
 
+class _Changed(NamedTuple):
+    rows: int
+    candidates: int  # The first candidates, which the step has changed or passed over.
+
+
 class _Bulk(Generic[Row]):
     """The progress of a call."""
 
     _error: ClassVar[type[PartlyStored | PartlyDeleted]]
 
-    def __init__(self, collection: CollectionCore[Row]) -> None:
+    def __init__(self, collection: CollectionCore[Row], page: int) -> None:
+        """`page`: the stored rows that are read at a time while their size is unknown."""
+        self._page = page
         self._collection: Final = collection
         self._indexes: Final = collection.indexes
         self._commits: Final = collection.transaction is None  # Otherwise the program's commit decides about all rows.
@@ -68,6 +77,33 @@ class _Bulk(Generic[Row]):
     def _report(self, done: int, uncertain: int) -> str:
         raise NotImplementedError
 
+    async def _step(
+        self, write: Callable[[RowTransaction, int], Awaitable[Result]], rows: Sequence[tuple[bytes, bytes | None]]
+    ) -> Result:
+        """As `CollectionCore.change`, for the first rows. `write` gets the number of those that fit one step."""
+        first_page = rows[: self._page]
+
+        async def read_and_write(t: RowTransaction) -> Result:
+            return await write(t, await self._read_step(t, rows, len(first_page)))
+
+        return await self._collection.change(read_and_write, first_page)
+
+    async def _read_step(self, t: RowTransaction, rows: Sequence[tuple[bytes, bytes | None]], loaded: int) -> int:
+        """Read the stored rows until a step is full, and return their number. The first `loaded` ones are fetched."""
+        seen: set[bytes] = set()  # The index of a list may name a row several times.
+        count = size = 0
+        while count < len(rows) and size < STEP_BYTES:
+            if count == loaded:
+                loaded += rows_per_step(count, size)
+                await self._indexes.load_for_write(t, rows[count:loaded])
+            key, _ = rows[count]
+            if key not in seen:
+                seen.add(key)
+                size += len(await t.value(self._indexes.row_prefix + key) or b"")
+            count += 1
+        self._page = rows_per_step(count, size)
+        return count
+
 
 class BulkWrite(_Bulk[Row]):
     """One call of `put_many`, which `replaces` rows, or of `insert_many`."""
@@ -76,7 +112,7 @@ class BulkWrite(_Bulk[Row]):
 
     def __init__(self, collection: CollectionCore[Row], replaces: bool) -> None:
         collection.refuse_bypass()
-        super().__init__(collection)
+        super().__init__(collection, BATCH_READS)  # The stored rows are usually missing, or like the new ones.
         self._replaces: Final = replaces
         self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in self._indexes.declared))
         self._batch: list[EncodedRow] = []
@@ -103,15 +139,16 @@ class BulkWrite(_Bulk[Row]):
             self._taken = self.done
             raise
 
-    async def _store(self, rows: Sequence[EncodedRow]) -> None:
-        written = await self._collection.change(partial(self._write, rows), [(row.key, row.data) for row in rows])
+    async def _store(self, rows: Sequence[EncodedRow]) -> int:
+        written = await self._step(partial(self._write, rows), [(row.key, row.data) for row in rows])
         self.done += written.rows
         if written.refusal is not None:
             raise written.refusal
+        return written.rows
 
-    async def _write(self, rows: Sequence[EncodedRow], t: RowTransaction) -> _Written:
+    async def _write(self, rows: Sequence[EncodedRow], t: RowTransaction, count: int) -> _Written:
         schema = await self._indexes.checked_schema(t)
-        for position, row in enumerate(rows):
+        for position, row in enumerate(rows[:count]):
             try:
                 stored = await t.value(self._indexes.row_prefix + row.key)
                 if stored is not None and not self._replaces:
@@ -120,7 +157,7 @@ class BulkWrite(_Bulk[Row]):
                 await self._indexes.write_row(t, row.key, row.replacing(stored), schema)
             except (AlreadyExists, ValueError) as error:
                 return _Written(position, error)  # The rows before it are committed.
-        return _Written(len(rows), None)
+        return _Written(count, None)
 
     def _report(self, done: int, uncertain: int) -> str:
         rest = f"perhaps the next {uncertain}" if uncertain else "no others"
@@ -136,7 +173,7 @@ class SelectionChange(_Bulk[Row]):
 
     def __init__(self, lookup: Lookup[Row], effect: str) -> None:
         """`effect`: the beginning of a report, such as "delete has deleted"."""
-        super().__init__(lookup.collection)
+        super().__init__(lookup.collection, FIRST_PAGE_ROWS)
         self._effect: Final = effect
         self._lookup: Final = lookup
         self._filter: Final = lookup.filter
@@ -157,19 +194,21 @@ class SelectionChange(_Bulk[Row]):
             if found := await self._filter.candidates(pairs):
                 await in_parts(self._change_part, found)
 
-    async def _change_part(self, found: Sequence[Found]) -> None:
+    async def _change_part(self, found: Sequence[Found]) -> int:
         self._taken = self.done + len(found)
         rows = [(row.key.removeprefix(self._indexes.row_prefix), None) for row in found]
         try:
-            self.done += await self._commit(found, rows)
+            changed = await self._commit(found, rows)
         except Exception as error:
             if not (isinstance(error, OutcomeUnknown) or is_from_signal(error)):
                 self._taken = self.done
             raise
+        self.done += changed.rows
         self._taken = self.done
+        return changed.candidates
 
-    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
-        """Change these rows in one transaction, and return their number. `rows`: for `CollectionCore.change`."""
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> _Changed:
+        """Change the first of these rows in one transaction. `rows`: for `_step`."""
         raise NotImplementedError
 
     def _report(self, done: int, uncertain: int) -> str:
@@ -206,16 +245,18 @@ class BulkRewrite(SelectionChange[Row]):
         # The rewritten rows that are still selected. Another item of their list, or a new scan, may find them again.
         self._finished: Final[set[bytes]] = set()
 
-    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
-        async def write(t: RowTransaction) -> dict[bytes, bool]:
-            keys = await self._still_selected(t, [row for row in found if row.key not in self._finished])
-            await self._rewrite.replace(t, [pair for key in keys if (pair := t.pairs[key]) is not None])
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> _Changed:
+        async def write(t: RowTransaction, count: int) -> tuple[dict[bytes, bool], int]:
+            keys = [*await self._still_selected(t, [row for row in found[:count] if row.key not in self._finished])]
+            replaced = await self._rewrite.replace(t, [pair for key in keys if (pair := t.pairs[key]) is not None])
+            if replaced < len(keys):  # The new rows have filled the step earlier than the stored ones.
+                count = [row.key for row in found].index(keys[replaced])
             is_selected = partial(self._filter.is_selected, self._collection.reader_in(t), t)
-            return {key: await is_selected(key, await t.value(key) or b"") for key in keys}
+            return {key: await is_selected(key, await t.value(key) or b"") for key in keys[:replaced]}, count
 
-        rewritten = await self._collection.change(write, rows)
+        rewritten, candidates = await self._step(write, rows)
         self._finished.update(key for key, is_selected in rewritten.items() if is_selected)
-        return len(rewritten)
+        return _Changed(len(rewritten), candidates)
 
 
 class BulkDelete(SelectionChange[Row]):
@@ -231,29 +272,29 @@ class BulkDelete(SelectionChange[Row]):
         super().__init__(lookup, "delete_many has deleted" if query.source else "delete has deleted")
         self._has_warned = False
 
-    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> int:
+    async def _commit(self, found: Sequence[Found], rows: Sequence[tuple[bytes, None]]) -> _Changed:
         selected: dict[bytes, bytes] = {}
 
-        async def write(t: RowTransaction) -> None:
+        async def write(t: RowTransaction, count: int) -> _Changed:
             nonlocal selected
             schema = await self._indexes.checked_schema(t)
             if self._plan.index is not None:
-                await self._remove_stale_entries(t, found)
-            selected = await self._still_selected(t, found)
+                await self._remove_stale_entries(t, found[:count])
+            selected = await self._still_selected(t, found[:count])
             for key in selected:
                 await self._indexes.write_row(t, key.removeprefix(self._indexes.row_prefix), None, schema)
+            return _Changed(len(selected), count)
 
         while True:
             try:
-                await self._collection.change(write, rows)
-                return len(selected)
+                return await self._step(write, rows)
             except TooLarge:
                 if len(found) > 1 or not self._commits or not selected:
                     raise
             key, row = selected.popitem()
             encoded = key.removeprefix(self._indexes.row_prefix)
             if await delete_in_steps(self._collection.client, self._indexes, encoded, row):
-                return 1
+                return _Changed(1, 1)
 
     async def _remove_stale_entries(self, t: RowTransaction, found: Sequence[Found]) -> None:
         """Remove the entries that a plain delete of their rows has left. Otherwise each call would read them again."""

@@ -78,6 +78,7 @@ async def _keys_of(t: RowTransaction, indexes: Indexes, key: bytes) -> list[byte
     return [*await indexes.changed_entries(t, schema.in_use, key.removeprefix(indexes.row_prefix), None), key]
 
 
-async def _delete(t: RowTransaction, keys: Sequence[bytes]) -> None:
+async def _delete(t: RowTransaction, keys: Sequence[bytes]) -> int:
     for key in keys:
         t.set(key, None)
+    return len(keys)

@@ -12,6 +12,7 @@ import msgspec
 from ostraka.client.collections.core import CollectionCore
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row
+from ostraka.client.collections.steps import STEP_BYTES
 from ostraka.client.results import KeyValue
 from ostraka.client.row_transaction import RowTransaction, transact_rows
 from ostraka.errors import Refused, TooLarge
@@ -95,18 +96,22 @@ class Rewrite(Generic[Row]):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix
         pairs, is_last = await self._indexes.rows.next_step(t, prefix + progress.after.encode(), count)
-        await self.replace(t, pairs, f" Its next call continues after {progress.rows} rows.")
-        after = "" if is_last else pairs[-1].key.removeprefix(prefix).decode()
-        progress = RewriteProgress(progress.rows + len(pairs), after, is_last)
+        replaced = await self.replace(t, pairs, f" Its next call continues after {progress.rows} rows.")
+        is_last = is_last and replaced == len(pairs)
+        after = "" if is_last else pairs[replaced - 1].key.removeprefix(prefix).decode()
+        progress = RewriteProgress(progress.rows + replaced, after, is_last)
         t.set(key, msgspec.json.encode(progress))
         return progress
 
-    async def replace(self, t: RowTransaction, pairs: Sequence[KeyValue], advice: str = "") -> None:
-        """Write the function's results for these rows. An error gets a note with its row, and with the advice."""
+    async def replace(self, t: RowTransaction, pairs: Sequence[KeyValue], advice: str = "") -> int:
+        """Write the function's results for the first of these rows, until a step is full. Returns their number.
+
+        An error gets a note with its row, and with the advice.
+        """
         convert = partial(self._convert, pairs, (await self._indexes.schema(t)).indexed, advice)
         converted = await (convert() if self._converter is None else self._converter(convert))
         schema = None
-        for pair, data in zip(pairs, converted, strict=True):
+        for pair, data in zip(pairs, converted, strict=False):
             if data != pair.value:
                 try:
                     schema = schema or await self._indexes.checked_schema(t)
@@ -114,15 +119,20 @@ class Rewrite(Generic[Row]):
                 except Exception as error:
                     _note_stop(error, pair, advice)
                     raise
+        return len(converted)
 
     async def _convert(self, pairs: Sequence[KeyValue], indexed: Sequence[KeyField], advice: str) -> list[bytes]:
         converted = []
+        size = 0
         for pair in pairs:
             try:
                 converted.append(await self._new_json(pair, indexed))
             except Exception as error:
                 _note_stop(error, pair, advice)
                 raise
+            size += len(converted[-1])
+            if size >= STEP_BYTES:
+                break
         return converted
 
     async def _new_json(self, pair: KeyValue, indexed: Sequence[KeyField]) -> bytes:

@@ -10,11 +10,16 @@ from ostraka.client.row_transaction import RowTransaction
 from ostraka.errors import TooLarge
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
-STEP_BYTES: Final = 256 << 10  # Bytes after which such a transaction takes no further rows.
+STEP_BYTES: Final = 256 << 10  # Bytes of stored or new rows after which a step takes no further rows.
 FIRST_PAGE_ROWS: Final = 20  # Rows that are read at a time while their size is unknown.
 TXN_OPERATIONS: Final = 128  # Keys in one `Txn`: the default of --max-txn-ops.
 
 Item = TypeVar("Item")
+
+
+def rows_per_step(rows: int, size: int) -> int:
+    """The number of rows that fill a step, if they are like these `rows`, which have `size` bytes together."""
+    return STEP_BYTES * rows // max(size, 1) + 1
 
 
 class RowSteps:
@@ -27,7 +32,7 @@ class RowSteps:
     async def next_step(self, t: RowTransaction, after: bytes | None, count: int = 0) -> tuple[list[KeyValue], bool]:
         rows, is_last = await next_step(t, self._prefix, after, count, self._page)
         if size := sum(len(row.value) for row in rows):
-            self._page = STEP_BYTES * len(rows) // size + 1
+            self._page = rows_per_step(len(rows), size)
         return rows, is_last
 
 
@@ -47,16 +52,17 @@ async def next_step(
     return pairs, True
 
 
-async def in_parts(commit: Callable[[Sequence[Item]], Awaitable[None]], batch: Sequence[Item]) -> None:
-    """Commit a batch, and halve it while it is too large."""
-    try:
-        return await commit(batch)
-    except TooLarge:  # The size also depends on the indexes, and on stored fields that the class lacks.
-        if len(batch) == 1:
-            raise
-    half = len(batch) // 2
-    await in_parts(commit, batch[:half])
-    await in_parts(commit, batch[half:])
+async def in_parts(commit: Callable[[Sequence[Item]], Awaitable[int]], batch: Sequence[Item]) -> None:
+    """Commit a batch in order. `commit` takes some first items, and returns their number. Halve what is too large."""
+    while batch:
+        try:
+            count = await commit(batch)
+        except TooLarge:  # The size also depends on the indexes.
+            if len(batch) == 1:
+                raise
+            count = len(batch) // 2
+            await in_parts(commit, batch[:count])
+        batch = batch[count:]
 
 
 async def read_all(t: RowTransaction, keys: Sequence[bytes]) -> None:

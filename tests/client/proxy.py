@@ -49,8 +49,8 @@ class Proxy:
         for side in self.sides:
             side.other = None
 
-    def loses(self) -> bool:
-        """True if the next piece of data must be lost."""
+    def loses(self, side: Side) -> bool:
+        """True if the piece of data that this side has just received must be lost."""
         return self.one_in > 0 and self.rng.getrandbits(32) % self.one_in == 0
 
 
@@ -62,6 +62,7 @@ class Side(asyncio.Protocol):
         self.other = other
         self.to_server = other is not None
         self.early: list[bytes] = []  # Data from the client before the connection to the server.
+        self.received = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -85,9 +86,10 @@ class Side(asyncio.Protocol):
             self.transport.abort()
 
     def data_received(self, data: bytes) -> None:
+        self.received += data
         if self.other is None:
             self.early.append(data)
-        elif self.proxy.loses():
+        elif self.proxy.loses(self):
             if self.to_server:
                 self.proxy.lost_answers += 1
             else:

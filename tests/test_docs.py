@@ -203,7 +203,7 @@ def test_each_entry_of_the_changelog_begins_with_its_upgrade_steps() -> None:
 
 def test_old_entries_of_the_changelog_have_only_upgrade_steps() -> None:
     releases, entries = formats()["format"], changelog()
-    old = [release for release in releases[: releases.index("0.14.0")] if release in entries]
+    old = [release for release in releases[: releases.index("0.15.0")] if release in entries]
     assert old and all(len(entries[release]) == 1 for release in old)
 
 

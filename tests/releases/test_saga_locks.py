@@ -1,4 +1,4 @@
-"""A program of 0.13.0 and this version exclude each other from a run, whichever has its lock first."""
+"""A program of the last release and this version exclude each other from a run, whichever has its lock first."""
 
 import subprocess
 import sys
@@ -9,18 +9,16 @@ import pytest
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from ostraka.recipes import Saga
-from tests.releases import check_out, needs_history
+from tests.releases import LAST, check_out, needs_history
 
 pytestmark = [pytest.mark.slow, pytest.mark.real("a program of the release"), needs_history]
 
-RELEASE_0_13 = "48eb331e"
 OLD_PROGRAM = """
 import sys
 from ostraka.client import Client
 from ostraka.recipes import Saga
 
 order = Saga("order", ttl=60)
-assert not hasattr(order, "signal")
 
 @order.step
 def pay(step):
@@ -43,7 +41,7 @@ def await_waiter(client, run_id):
             assert next(watch).is_put
 
 
-def test_a_program_of_0_13_and_this_version_exclude_each_other(tmp_path):
+def test_a_program_of_the_last_release_and_this_version_exclude_each_other(tmp_path):
     order = Saga("order", ttl=60)
 
     @order.step
@@ -53,7 +51,7 @@ def test_a_program_of_0_13_and_this_version_exclude_each_other(tmp_path):
         await_waiter(client, "new")
         return skipped
 
-    source = check_out(RELEASE_0_13, tmp_path, "src") / "src"
+    source = check_out(LAST, tmp_path, "src") / "src"
     with Cluster(tmp_path / "cluster", 1) as cluster:
         cluster.start()
         command = ["env", f"PYTHONPATH={source}", sys.executable, "-P", "-c", OLD_PROGRAM, *cluster.endpoints]

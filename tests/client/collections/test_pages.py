@@ -54,8 +54,8 @@ def test_a_cut_or_altered_cursor_is_refused(posts_of):
         cuts = [cursor[:length] for length in range(1, len(cursor))] + [cursor[1:], cursor[2:]]
         altered = [cursor[:n] + "01"[cursor[n] == "0"] + cursor[n + 1 :] for n in range(len(cursor))]
         position, checksum = cursor.split("-")
-        of_0_13 = [position, f"{checksum}-{position}"]
-        for wrong in (*cuts, *altered, *of_0_13, f" {cursor}", cursor + "0", "é\ud800", cursor.encode(), 7):
+        rearranged = [position, f"{checksum}-{position}"]
+        for wrong in (*cuts, *altered, *rearranged, f" {cursor}", cursor + "0", "é\ud800", cursor.encode(), 7):
             with pytest.raises(InvalidCursor, match="begin again without a cursor"):
                 page(2, wrong)
         assert len(page(9, cursor).items) == 4

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 import time
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from ostraka.api.monitoring import NodeStatus
 from ostraka.cli.init import kubernetes, users
 from ostraka.cli.init.certificates import generation_of, name_of, read_certificate
 from ostraka.cli.init.cluster import connect
@@ -20,7 +18,6 @@ from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Ref
 from ostraka.transport.certificates.pem import key_name
 
 PEER_CERTIFICATE: Final = "peer.crt"
-FIRST_RELEASE: Final = (0, 14)  # Earlier ones store the revocation, and ignore it.
 
 
 def revoke(issuer: Issuer, folder: Path) -> list[str]:
@@ -45,20 +42,14 @@ def revoke(issuer: Issuer, folder: Path) -> list[str]:
     print(
         f"The key of {name} is revoked." if is_news else f"The key of {name} is revoked already; nothing was changed."
     )
-    undone = [f"{node.name} accepts the key until you upgrade it" for node in nodes if _ignores_revocation(node)]
     if has_key_of_root(issuer, folder):
-        undone.append(f"{name} also has a key of root, for joining: revoke it with --replace-key root")
-    return undone
+        return [f"{name} also has a key of root, for joining: revoke it with --replace-key root"]
+    return []
 
 
 def is_revoked(issuer: Issuer, folder: Path) -> bool:
     """True if the key of this node is revoked. Raises ConfigurationError."""
     return key_name(read_certificate(folder / PEER_CERTIFICATE)) in issuer.revoked
-
-
-def _ignores_revocation(node: NodeStatus) -> bool:
-    release = re.match(r"ostraka (\d+)\.(\d+)", node.health.version) if node.health else None
-    return release is not None and (int(release[1]), int(release[2])) < FIRST_RELEASE
 
 
 def has_key_of_root(issuer: Issuer, folder: Path) -> bool:

@@ -26,6 +26,7 @@ from ostraka.client.before_writes import BEHIND_OTHERS, SharedStep, seconds_unti
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
+from ostraka.client.connections.outcomes import is_from_server
 from ostraka.client.kv import COMMIT, TXN
 from ostraka.errors import NotExecuted, PermissionDenied, SessionExpired
 from ostraka.model import refusal_texts
@@ -117,13 +118,13 @@ class GivenUpWrites:
             await self._calls.unary(
                 TXN, no_change(key), seconds, repeatable=True, metadata=metadata, retries_overloaded=False
             )
-        except (SessionExpired, PermissionDenied):
-            pass  # These are answers of the session.
+        except SessionExpired:
+            pass  # This is an answer of the session, as is a denial.
         except NotExecuted as error:
-            if number != given_up:
-                raise
-            # A refusal may be a member's, or the stored reply to the write.
-            if refusal_texts.NUMBER_USED not in str(error):
+            if not _is_denial(error) and refusal_texts.NUMBER_USED not in str(error):
+                if number != given_up:
+                    raise
+                # A refusal may be a member's, or the stored reply to the write.
                 await wait_until(self._calls, deadline, partial(session.wait_until_acked, given_up), BEHIND_OTHERS)
                 return
         self.forget(session, number, acked)
@@ -139,12 +140,16 @@ class GivenUpWrites:
         seconds = seconds_until(self._calls, deadline)
         try:
             await self._calls.unary(COMMIT, request, seconds, repeatable=True, retries_overloaded=False)
-        except PermissionDenied:
-            pass  # The keyspace makes sure that it denies the earlier commit, too.
         except NotExecuted as error:
-            if refusal_texts.COMMIT_NEEDS_SESSION not in str(error):
+            # After a denial, the keyspace makes sure that it denies the earlier commit, too.
+            if not _is_denial(error) and refusal_texts.COMMIT_NEEDS_SESSION not in str(error):
                 raise
         del self._commits[commit_id]
+
+
+def _is_denial(error: NotExecuted) -> bool:
+    """True if the cluster has denied a fence. One that a proxy has denied has fenced nothing."""
+    return isinstance(error, PermissionDenied) and is_from_server(error)
 
 
 async def _run_together(fences: Iterable[Awaitable[None]]) -> None:

@@ -43,8 +43,10 @@ SESSION_UNKNOWN: Final = (
 REPLY_DISCARDED: Final = "ostraka: the reply to this request is no longer kept: it may have been executed before"
 SESSION_KEY_MISMATCH: Final = "ostraka: this session began with another key than the request is signed with"
 
-# Parts of gRPC's messages.
+# Parts of etcd's and gRPC's messages.
+ETCD_PREFIX: Final = "etcdserver: "
 UNKNOWN_SERVICE: Final = "unknown service"
+UNKNOWN_METHOD: Final = "unknown method"
 LARGER_THAN_MAX: Final = " larger than max "
 MESSAGE_TOO_LARGE: Final = f"grpc: received message{LARGER_THAN_MAX}"
 MALFORMED_REQUEST: Final = "grpc: error unmarshalling request"
@@ -58,6 +60,7 @@ SUSPENDED: Final = "this node has suspended its service"
 NO_NEWER_STATE: Final = "this member can't get a newer state"
 NUMBER_USED: Final = "the session has used this ostraka-request for another method"  # A fence has succeeded.
 COMMIT_NEEDS_SESSION: Final = "a commit in the default one needs a session"  # The commit's id needs no fence.
+NO_SESSIONS_YET: Final = "a sharded keyspace has leases, locks and sessions once all members are upgraded"
 NO_KEYSPACE: Final = "there is no sharded keyspace"
 NO_BUCKET: Final = "there is no bucket"
 NAME_TAKEN: Final = "exists already"

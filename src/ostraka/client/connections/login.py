@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
 from ostraka.client.connections import forks
+from ostraka.client.connections.outcomes import is_from_server
 from ostraka.errors import NotExecuted, OstrakaError, PermissionDenied, Unauthenticated, Unavailable
 from ostraka.model import refusal_texts
 
@@ -161,9 +162,8 @@ def explain(error: OstrakaError, login: Login | None, path: str, request: Any, k
 
     `path`, `request`, `keyspace`: the call that was refused.
     """
-    if isinstance(error, PermissionDenied) and refusal_texts.PREFIX not in str(
-        error
-    ):  # Only etcd's texts lack the cause.
+    # Only etcd's texts lack the cause.
+    if isinstance(error, PermissionDenied) and is_from_server(error) and refusal_texts.PREFIX not in str(error):
         from ostraka.client.connections.denials import describe_denial  # Most programs start faster without it.
 
         user = f"the user {login.user!r}" if login is not None and login.user else "this client's user"

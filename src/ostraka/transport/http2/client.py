@@ -19,7 +19,7 @@ from ostraka.model import refusal_texts
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
 from ostraka.transport.http2.connection import CONNECTION_WINDOW, Connection
-from ostraka.transport.http2.errors import ConnectionFault, ErrorCode, Status, error_name, status_of_http
+from ostraka.transport.http2.errors import NOT_GRPC, ConnectionFault, ErrorCode, Status, error_name, status_of_http
 from ostraka.transport.http2.frames import DATA, DEFAULT_FRAME_SIZE, END_STREAM, FRAME_HEADER, PREFIX
 from ostraka.transport.http2.header_cache import RESPONSES, TRAILERS
 from ostraka.transport.http2.headers import ResponseHead, literal, metadata_block, write_timeout
@@ -236,7 +236,7 @@ class ClientCall(Stream):
             if ends:
                 self.state |= HALF_CLOSED_REMOTE
             self._client.send_reset(self, ErrorCode.CANCEL)
-            text = f"not gRPC: the server answered with HTTP status {http}"
+            text = f"{NOT_GRPC} {http}"
             self._end(Outcome(status_of_http(http), text, answered=self._refused))
 
     @property

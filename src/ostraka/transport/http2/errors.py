@@ -51,6 +51,10 @@ class Status(IntEnum):
     UNAUTHENTICATED = 16
 
 
+NOT_GRPC: Final = "not gRPC: the server answered with HTTP status"
+"""The beginning of the message that a client gives to an HTTP response without gRPC, as from a proxy."""
+
+
 class ConnectionFault(Exception):
     """A connection error: after an error of the peer, we send GOAWAY and close the connection. (RFC 9113 §5.4.1)
 

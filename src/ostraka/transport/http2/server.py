@@ -189,7 +189,7 @@ class Router:
             return Status.UNIMPLEMENTED, f'malformed method name: "{path}"'
         if service not in self._services:
             return Status.UNIMPLEMENTED, f"{refusal_texts.UNKNOWN_SERVICE} {service}"
-        return Status.UNIMPLEMENTED, f"unknown method {method} for service {service}"
+        return Status.UNIMPLEMENTED, f"{refusal_texts.UNKNOWN_METHOD} {method} for service {service}"
 
 
 class ServerCall(Stream):

@@ -28,6 +28,7 @@ from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
+from ostraka.model import refusal_texts
 from ostraka.model.requesters import Committer
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
@@ -39,10 +40,7 @@ from ostraka.sharding.steps import Work
 from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.interactive import Committed
 
-NOT_UPGRADED: Final = Failure(
-    Code.UNIMPLEMENTED,
-    "ostraka: a sharded keyspace has leases, locks and sessions once all members are upgraded; nothing was done",
-)
+NOT_UPGRADED: Final = Failure(Code.UNIMPLEMENTED, f"ostraka: {refusal_texts.NO_SESSIONS_YET}; nothing was done")
 
 
 def caller_of(rpc: Rpc) -> Caller | None:

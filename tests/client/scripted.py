@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from ostraka.api import etcd
+from ostraka.model.request_numbers import POSITION_SHIFT, TAGGED
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import Router, ServerCall, ServerConnection
 
@@ -163,3 +164,8 @@ NO_LEADER = fails(Status.UNAVAILABLE, "etcdserver: no leader")
 def hang_up(call: ServerCall, message: bytes) -> None:
     """Close the connection after the request, without a reply."""
     call.connection.close(ErrorCode.INTERNAL_ERROR, "dies")
+
+
+def position_of(number: int | str) -> int:
+    """The position of a request's number in its session, or of an `acked`."""
+    return (int(number) - TAGGED) >> POSITION_SHIFT

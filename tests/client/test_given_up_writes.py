@@ -21,9 +21,9 @@ from ostraka.errors import (
     OutcomeUnknown,
     PermissionDenied,
     Refused,
-    SessionExpired,
     Unavailable,
 )
+from ostraka.translation.error_classes import SessionTaken
 from ostraka.transport.http2 import Status
 from ostraka.transport.http2.client import Outcome
 from tests.client.conftest import ON_ETCD, create_keyspace
@@ -266,9 +266,9 @@ def two_sessions(monkeypatch):
     """The cluster keeps no more."""
     begin = Sessions.begin
 
-    def begin_with_limit(sessions, *arguments):
+    def begin_with_limit(sessions, *arguments, **options):
         sessions._max_sessions = 2
-        return begin(sessions, *arguments)
+        return begin(sessions, *arguments, **options)
 
     monkeypatch.setattr(Sessions, "begin", begin_with_limit)
 
@@ -303,14 +303,17 @@ async def test_a_program_asks_for_a_session_once(endpoint):
 
 
 @on_ostraka
-async def test_large_replies_reach_their_callers_once_and_are_acknowledged_at_the_end(endpoint, keyspace):
+async def test_large_replies_reach_their_callers_once_and_need_no_further_session(endpoint, keyspace):
     """Together, they exceed the space of a session."""
     async with AsyncClient(endpoint, keyspace=keyspace) as client:
         await client.put("k", bytes(600_000))
+        network = Network(client)
+        slow = asyncio.create_task(client.put("slow"))
         results = await asyncio.gather(*(client.put("k", bytes(600_000), prev_kv=True) for _ in range(4)))
         assert sorted(result.previous.version for result in results) == [1, 2, 3, 4]
-        network = Network(client)
-    assert network.paths == {TXN: 1}
+        network.lets_slow_pass.set()
+        await slow
+    assert network.paths == {PUT: 5}
 
 
 async def test_the_writes_of_a_burst_fail_together_if_no_endpoint_is_reachable():
@@ -339,7 +342,7 @@ async def test_a_user_who_may_only_write_one_key_needs_no_other_permission(endpo
         for key in ("k", "forbidden"):
             await cancel(client.session().put(key, "old"))
             await client.put("k", "new")
-            with pytest.raises(SessionExpired):
+            with pytest.raises(SessionTaken):
                 await network.held[PUT]()
             await cancel(commit(client, "old", key))
             await client.put("k", "new")

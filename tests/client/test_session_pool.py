@@ -11,7 +11,6 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import write_queue
 from ostraka.client.given_up_writes import GivenUpWrites
-from ostraka.client.kv import TXN
 from ostraka.client.session import REGISTER, REQUEST_WINDOW, AsyncSession, SessionPool
 from ostraka.client.write_queue import MAX_RUNNING_WRITES, WriteQueue
 from ostraka.errors import Conflict, OutcomeUnknown, Unavailable
@@ -287,24 +286,3 @@ def test_a_cancelled_write_is_not_sent_and_keeps_no_place(has_its_turn, monkeypa
     calls = SlowCalls(rate=10)
     run_virtually(run())
     assert calls.sent == ["first", "last"]
-
-
-def test_closing_does_not_wait_for_a_silent_member(monkeypatch):
-    class SilentCalls(CountedCalls):
-        async def unary(self, path, *arguments, **options):
-            paths.append(path)
-            if path == TXN:
-                await asyncio.Event().wait()
-            if path == REGISTER:
-                return etcd.RegisterResponse(client=1)
-            return etcd.PutResponse(prev_kv={"value": bytes(10_000)})
-
-    async def write_and_close():
-        sessions = Writes(SilentCalls())
-        await sessions.write("put", etcd.PutRequest(key=b"key"), None)
-        await sessions.pool.acknowledge_large_replies()
-
-    paths = []
-    monkeypatch.setattr("ostraka.client.session.ACKNOWLEDGE_TIMEOUT", 0.01)
-    asyncio.run(write_and_close())
-    assert paths == [REGISTER, "put", TXN]

@@ -21,7 +21,7 @@ from tests.timeouts import DURING_FAULTS
 
 from .conftest import FAST
 from .proxy import Proxy
-from .scripted import Server, after, fails, put_done
+from .scripted import Server, after, fails, position_of, put_done
 
 WORKERS, INCREMENTS = 8, 100  # Concurrent counters, and increments of each in one round.
 MIN_LOST_ANSWERS = 50  # The test continues until the proxies have lost this number of replies.
@@ -124,7 +124,7 @@ async def test_servers_without_sessions_raise_not_supported(endpoint: str, is_et
 
 
 class Scripted(Server):
-    """A server that registers sessions. `ids`: for each call, the numbers in its metadata."""
+    """A server that registers sessions. `ids`: for each call, its session and the positions of its numbers."""
 
     def __init__(self, put: Any) -> None:
         super().__init__(put=put)
@@ -137,8 +137,10 @@ class Scripted(Server):
 
     @property
     def ids(self) -> list[tuple[int, ...]]:
-        names = ("ostraka-client", "ostraka-request", "ostraka-acked")
-        return [tuple(int(call.head.metadata[name]) for name in names) for call in self.calls]
+        return [
+            (int(sent["ostraka-client"]), position_of(sent["ostraka-request"]), position_of(sent["ostraka-acked"]))
+            for sent in (call.head.metadata for call in self.calls)
+        ]
 
 
 def hang_up(call: ServerCall, message: bytes) -> None:
@@ -152,6 +154,7 @@ async def test_retries_keep_the_request_number_and_new_requests_acknowledge_repl
             for _ in range(3):
                 await session.put("k")
         assert server.ids == [(1, 1, 0)] * 3 + [(1, 2, 1), (1, 3, 2)]
+        assert len({call.head.metadata["ostraka-request"] for call in server.calls}) == 3
 
 
 async def test_a_pending_request_limits_the_number_of_later_requests() -> None:

@@ -152,7 +152,7 @@ OTHER_BYTES = {
     "database/access/users.py": {b"ed25519:", b"ed25519:[0-9a-f]{64}"},
     "database/call_journal.py": {b"save"},
     "database/cluster/consent.py": {b"late"},
-    "database/execution/byzantine.py": {b"raise", b"compact"},
+    "database/execution/byzantine.py": {b"raise", b"compact", b"replies", b"large replies"},
     "database/state.py": {b"compacted"},
     "node/basics/state_location.py": {b"d", b"g"},  # The prefixes of whole tables.
     "server/joining/restore.py": {b"key"},

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 import ostraka
-from ostraka.client import Get, Put
 from ostraka.client.access import arguments_of
 from ostraka.client.address import parse_address
 from ostraka.embed.directory.clients import directories
@@ -288,26 +287,3 @@ def test_each_test_of_the_readmes_service_gets_an_empty_database(command):
     subprocess.run([*command, "--ostraka-environment", "-k", "ann"], check=True)
     with ostraka.connect("./real") as real:
         assert real.get_prefix("bookings/@row/").count == 1
-
-
-@pytest.mark.parametrize(
-    "write",
-    [
-        lambda db: db.txn().then(Get("large"), Put("small", "")).commit(),
-        lambda db: db.put("large", "", prev_kv=True),
-        lambda db: db.delete("large", prev_kv=True),
-    ],
-    ids=["txn", "put", "delete"],
-)
-def test_a_closed_client_leaves_no_large_reply_in_the_database(write, monkeypatch):
-    async def stored_bytes():
-        async with ostraka.Node(data_dir="data", timeout=WHILE_STARTING) as node:
-            assert (await node.client().get_prefix("")).revision == revision
-            return sum(len(reply) for _, reply in node._server.group.table.scan(b"r", b"s"))
-
-    monkeypatch.setattr("ostraka.client.session.ACKNOWLEDGE_TIMEOUT", WHILE_STARTING)
-    with ostraka.blocking.Node(data_dir="data", shared=True, timeout=WHILE_STARTING) as node:
-        for _ in range(10):  # The first writes use the loop, and later ones are inline, in another session.
-            node.client().put("large", bytes(10_000))
-            revision = write(node.client()).revision
-    assert 0 < asyncio.run(stored_bytes()) < 1000

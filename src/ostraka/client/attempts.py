@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import cached_property
 from typing import Any, Final
 
 from ostraka.client.connections.calls import secrets
@@ -24,11 +25,15 @@ class Attempts:
     def __init__(self, is_retried: bool = False) -> None:
         self.is_retried: Final = is_retried  # Another attempt follows a conflict.
         self.granted: Any = None  # The `ReserveResponse` that the first attempt has left to the second one.
-        self.request: Final = secrets.randbytes(16)
         self.first_revision = 0  # The snapshot of the first attempt that has read; older transactions have priority.
         self.failed = 0  # The number of attempts that ended with a conflict.
         self.own_conflicts: Final[list[set[bytes]]] = []  # For each conflict with its own writes: the spoiled reads.
         self.last_commit: Any = None  # The request of the last attempt.
+
+    @cached_property
+    def request(self) -> bytes:
+        """The id. It is drawn late, since a process may be cloned while its transaction is open."""
+        return secrets.randbytes(16)
 
     def pause_after(self, conflict: Conflict) -> float:
         """The seconds to wait before the next attempt. Raises Conflict if this was the last one."""

@@ -30,6 +30,7 @@ from ostraka.client.connections.outcomes import is_from_server
 from ostraka.client.kv import COMMIT, TXN
 from ostraka.errors import NotExecuted, PermissionDenied, SessionExpired
 from ostraka.model import refusal_texts
+from ostraka.translation.error_classes import SessionTaken
 
 if TYPE_CHECKING:
     from ostraka.client.session import ClusterSession
@@ -109,17 +110,17 @@ class GivenUpWrites:
     async def _fence_write(self, session: ClusterSession, given_up: int, key: bytes, deadline: float) -> None:
         """Fence the write with the number `given_up`, and all acknowledged ones."""
         number = given_up  # While an earlier write is pending, `acked` can't reach this number. So it is used up.
-        if given_up <= session.acked:
+        acked = session.acked
+        if given_up <= acked:
             number, _ = session.begin_request()
             session.end_request(number)
-        acked = min(session.acked, number - 1)
         metadata, seconds = session.metadata(number, acked), seconds_until(self._calls, deadline)
         try:
             await self._calls.unary(
                 TXN, no_change(key), seconds, repeatable=True, metadata=metadata, retries_overloaded=False
             )
-        except SessionExpired:
-            pass  # This is an answer of the session, as is a denial.
+        except (SessionExpired, SessionTaken):
+            pass  # These are answers of the session, as is a denial.
         except NotExecuted as error:
             if not _is_denial(error) and refusal_texts.NUMBER_USED not in str(error):
                 if number != given_up:

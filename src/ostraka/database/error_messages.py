@@ -108,6 +108,7 @@ REPLY_DISCARDED = Failure(
     refusal_texts.REPLY_DISCARDED,
     outcome_unknown=True,
 )
+POSITION_TAKEN = Failure(Code.FAILED_PRECONDITION, refusal_texts.POSITION_TAKEN)
 REPLY_OF_ANOTHER_USER = Failure(
     Code.PERMISSION_DENIED,
     "ostraka: another user, or nobody, has sent this request before, so its reply is not shown: the request may have "

@@ -145,6 +145,7 @@ class Feature(Enum):
     FENCED_READS = VERSION_18, "fences that also stop reads"
 
     LAST_READS_IN_SESSIONS = VERSION_19, "stored replies without a transaction's last reads"
+    REPLY_EXPIRY = VERSION_19, "sessions whose replies expire, and that recognize clones of a process"
     SIGNS_OF_LIFE = VERSION_19, "signs of life between nodes", "a faulty member could send them and do nothing else"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

@@ -41,6 +41,7 @@ SESSION_UNKNOWN: Final = (
     "ostraka: no such session, or it was evicted: the request may have been executed before; begin a new session"
 )
 REPLY_DISCARDED: Final = "ostraka: the reply to this request is no longer kept: it may have been executed before"
+POSITION_TAKEN: Final = "ostraka: the session has gone on without this request, so begin a new one; nothing was done"
 SESSION_KEY_MISMATCH: Final = "ostraka: this session began with another key than the request is signed with"
 
 # Parts of etcd's and gRPC's messages.

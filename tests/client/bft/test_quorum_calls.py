@@ -12,6 +12,7 @@ from ostraka.api.mapped_ranges import mapped_pairs, mapping_metadata
 from ostraka.client import AsyncClient
 from ostraka.database.commands import (
     Command,
+    Put,
     PutDone,
     Range,
     RangeDone,
@@ -19,10 +20,11 @@ from ostraka.database.commands import (
     Reply,
     SessionBegun,
 )
-from ostraka.database.error_messages import SESSION_KEY_MISMATCH, TOO_MANY_REQUESTS
+from ostraka.database.error_messages import POSITION_TAKEN, SESSION_KEY_MISMATCH, TOO_MANY_REQUESTS
 from ostraka.errors import NotExecuted, NotSupported
-from ostraka.model.requests import Request
+from ostraka.model.requests import KEY_BYTES, Request
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys, read_node_key
+from tests.client.scripted import position_of
 
 from .signing_members import MALFORMED, NAMES, SESSION, SigningMember, correct
 
@@ -108,6 +110,18 @@ async def test_a_faulty_member_can_not_assign_another_clients_session(tmp_path):
             assert (await client.get("k")).value == b"true"
 
 
+async def test_a_clone_of_the_process_goes_on_in_a_new_session(tmp_path):
+    def taking(command: Command, request: Request) -> Reply:
+        is_taken = isinstance(command, Put) and request.signature[:KEY_BYTES] == first_key
+        return POSITION_TAKEN if is_taken else correct(command, request)
+
+    first_key = b""
+    async with Cluster(tmp_path, *[taking] * 4) as client:
+        await client.put("k", "v")
+        first_key = client._calls.session._session.key.public
+        assert (await client.put("k", "v")).revision == 3
+
+
 async def test_a_reply_from_only_f_members_is_not_accepted(tmp_path):
     """The only member that replies is faulty."""
     cluster = Cluster(tmp_path, lying, silent, silent, silent)
@@ -146,7 +160,8 @@ async def test_each_request_has_a_unique_number_that_is_the_same_at_all_members(
         for request in member.requests:
             if request.client == SESSION:
                 by_number.setdefault(request.number, set()).add(request.payload)
-    assert sorted(by_number) == list(range(1, 21)) and all(len(payloads) == 1 for payloads in by_number.values())
+    assert sorted(map(position_of, by_number)) == list(range(1, 21))
+    assert all(len(payloads) == 1 for payloads in by_number.values())
 
 
 async def test_methods_about_a_single_member_are_not_supported(tmp_path):

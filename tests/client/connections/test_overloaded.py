@@ -13,7 +13,7 @@ from ostraka.client.session import REGISTER
 from ostraka.client.watch import WATCH
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.transport.http2 import Status
-from tests.client.scripted import Server, after, fails, found, hang_up, header, put_done
+from tests.client.scripted import Server, after, fails, found, hang_up, header, position_of, put_done
 
 TOO_MANY = fails(Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 TIMEOUT = 5.0  # The client's default.
@@ -98,7 +98,7 @@ async def test_a_read_whose_retry_times_out_reports_the_overload():
 
 
 def numbers(server):
-    return [int(call.metadata["ostraka-request"]) for call in server.calls]
+    return [position_of(call.metadata["ostraka-request"]) for call in server.calls]
 
 
 async def test_a_session_takes_a_new_number_since_the_cluster_may_have_stored_the_refusal():

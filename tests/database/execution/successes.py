@@ -172,6 +172,8 @@ SUCCESSES = (
     Success(c.TokenExpire((SHORT_TOKEN.digest,)), (*LOGINS, SHORT_TOKEN)),
     Success(c.CapCaller("user", USER.name, 10)),
     Success(c.RegisterSession(1)),
+    Success(c.DropReplies(0, 0), (c.RegisterSession(1), c.ClusterVersion(c.VERSION_19)), version=c.VERSION_18),
+    with_consent(c.DropReplies(0, 0)),
     Success(c.ForUser("root", AUTH_REVISION, PUT), LOGINS),
     Success(c.ForServer(PUT), LOGINS),
     with_consent(c.ForServer(c.Compact(3)), (PUT, PUT)),

@@ -89,6 +89,7 @@ class SignedSession:
         self._key: Final = key or _random_key()
         self._replies: Final = Replies(calls, members)
         self._session: _Session | None = None
+        self._unfenced: Final[dict[_Session, None]] = {}  # The sessions with given-up writes, also replaced ones.
         self._opening: Final = asyncio.Lock()
         self._fencing: Final = asyncio.Lock()
         self._next_check = 0.0
@@ -99,6 +100,8 @@ class SignedSession:
     async def execute(self, command: Command, deadline: float) -> Reply | Outcome:
         """The agreed reply to a command, or a refusal after which it is never executed. Raises OstrakaError."""
         payload, only_reads = encode(command), is_read(command)
+        if self._session is not None and self._session.is_worn_out:
+            self._session = None
         batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
         writes_keys = not only_reads and isinstance(command, Put | DeleteRange | Txn | CommitTransaction)
@@ -119,14 +122,12 @@ class SignedSession:
 
         `is_own`: the next write is in this session, so it can acknowledge them.
         """
-        if not (self._writes.has_given_up or (self._session is not None and self._session.given_up)):
+        if not (self._writes.has_given_up or self._unfenced):
             return
         async with _before_sending(deadline), self._fencing:
             await self._writes.wait_for_given_up()
-            while (session := self._session) is not None and session.given_up:
+            while (session := self._next_to_fence(is_own)) is not None:
                 number = max(session.given_up)
-                if is_own and number <= session.acked:
-                    return
                 acked = min(session.acked, number - 1)
                 empty = self._signed(Request(b"", session.client, number, acked), session.key)
                 try:
@@ -136,6 +137,14 @@ class SignedSession:
                 if isinstance(reply, Outcome):
                     raise error_of("the members", reply, writes=False)
                 session.forget_fenced(number, acked)
+
+    def _next_to_fence(self, is_own: bool) -> _Session | None:
+        for session in list(self._unfenced):
+            if not session.given_up:
+                del self._unfenced[session]
+            elif not (is_own and session is self._session and max(session.given_up) <= session.acked):
+                return session
+        return None
 
     def _batches_for(self, command: Command) -> Batches | None:
         if is_read(command):
@@ -154,10 +163,11 @@ class SignedSession:
                 except (OutcomeUnknown, asyncio.CancelledError):
                     if writes_keys:
                         session.given_up.add(number)
+                        self._unfenced[session] = None
                     raise
             if not isinstance(reply, Outcome):
                 session.forget_fenced(number, acked)
-            is_outdated = not session.is_current and _lacks_user(reply)
+            is_outdated = reply == error_messages.POSITION_TAKEN or (not session.is_current and _lacks_user(reply))
             if reply not in _NO_SESSION and not is_outdated:
                 session.is_confirmed = True
                 return reply

@@ -24,6 +24,23 @@ class SessionBegun(Reply, frozen=True, tag=4):
     client: int
 
 
+class DropReplies(Command, frozen=True, tag=190):
+    """Drop stored replies of idle sessions: see `Sessions.drop_replies`. Since command version 19.
+
+    `time`: the proposer's estimate of the cluster time. The entry's own time counts if it is earlier.
+    `large_before`: space is short, so sessions that were last used before this time lose their large replies.
+    """
+
+    time: Unsigned
+    large_before: Unsigned
+
+
+class RepliesDropped(Reply, frozen=True, tag=190):
+    """The result of `DropReplies`. `more`: the same command would drop further replies."""
+
+    more: bool
+
+
 class SessionOutdated(Reply, frozen=True, tag=140):
     """The refusal of an `OpenSession` that may be a replay. The client repeats it with this index."""
 

@@ -8,7 +8,7 @@
 | their code and checkpoints | f + 1 voters: see `objects.code` |
 | one member | to come from that member |
 | the command version | the announcements of all voters |
-| members, alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
+| members, alarms, the end of leases and replies, automatic compactions, the revision after a restore | f + 1 voters |
 | anything else | is refused |
 
 A stored log before version 13 keeps its rules, which check only the commands about members and the version. Such a log
@@ -153,3 +153,13 @@ def compact(execute: Handler, context: Context, command: commands.ForServer) -> 
     if len(revisions) <= faulty:
         return error_messages.NEEDS_CONSENT
     return context.client_handlers[Compact](context, Compact(revisions[faulty]))
+
+
+def drop_replies(execute: Handler, context: Context, command: commands.DropReplies) -> Reply:
+    """Drop what f + 1 voters find expired. Otherwise a faulty primary could drop replies that clients wait for."""
+    faulty = context.consent.max_faulty()
+    times = context.consent.state(context.submitter, b"replies", command.time)
+    large_before = context.consent.state(context.submitter, b"large replies", command.large_before)
+    if min(len(times), len(large_before)) <= faulty:
+        return error_messages.NEEDS_CONSENT
+    return execute(context, commands.DropReplies(times[faulty], large_before[faulty]))

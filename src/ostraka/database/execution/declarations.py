@@ -363,6 +363,15 @@ declare(
     affects=Affects.NOTHING,
 )
 declare(
+    c.DropReplies,
+    reply=c.RepliesDropped,
+    feature=Feature.REPLY_EXPIRY,
+    handler=users.drop_replies,
+    rules=rules.MAINTENANCE,
+    pbft=byzantine.by_voters(byzantine.drop_replies),
+    affects=Affects.NOTHING,
+)
+declare(
     c.ForUser,
     reply=c.Reply,  # That of the inner command, which also passes its own rules.
     feature=Feature.USERS,

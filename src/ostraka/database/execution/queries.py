@@ -22,6 +22,7 @@ from ostraka.database.ranges.listing import read_range
 from ostraka.database.ranges.pages import needs_indexes
 from ostraka.database.ranges.queries import GetIndexes
 from ostraka.database.results import ResultBudget
+from ostraka.database.sessions import ReadSessions
 from ostraka.database.state import RESTORED_KEY
 from ostraka.database.watches.history import read_page
 from ostraka.model.machine import Table
@@ -68,6 +69,8 @@ def answer(context: Context, query: Any) -> Any:
             return context.mirror.coverage()
         case ReadAuth():
             return context.auth
+        case ReadSessions():
+            return context.sessions
         case commands.ReadLastCompaction():
             return compaction.last_compaction(table) or commands.LastCompaction(context.state.compact_revision)
         case commands.HasTransactions():

@@ -120,7 +120,8 @@ def _begin_session(context: Context, key: bytes, command: Command | None) -> Rep
         return commands.SessionOutdated(context.index)
     if _is_only_a_member(context, key) and not sessions.free_slot(key, MAX_MEMBER_SESSIONS, context.index):
         return error_messages.TOO_MANY_REQUESTS
-    return commands.SessionBegun(sessions.open(key, _encode(command), context.index, context.position))
+    is_timed = context.state.knows(Feature.REPLY_EXPIRY)
+    return commands.SessionBegun(sessions.open(key, _encode(command), context.index, context.position, is_timed))
 
 
 def _execute_all(context: Context, key: bytes, batch: list[Command | None]) -> list[bytes]:

@@ -76,5 +76,10 @@ def cap_caller(context: Context, command: commands.CapCaller) -> Reply:
 
 
 def register_session(context: Context, command: commands.RegisterSession) -> Reply:
-    client = context.sessions.begin(command.nonce, context.index, context.position)
+    is_timed = context.state.knows(Feature.REPLY_EXPIRY)
+    client = context.sessions.begin(command.nonce, context.index, context.position, is_timed=is_timed)
     return client if isinstance(client, Failure) else commands.SessionBegun(client)
+
+
+def drop_replies(context: Context, command: commands.DropReplies) -> Reply:
+    return context.sessions.drop_replies(command)

@@ -32,6 +32,7 @@ from ostraka.errors import (
 from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
+from ostraka.translation.error_classes import SessionTaken
 from ostraka.transport import clocks
 
 CALL: Final = "/ostraka.v1.Objects/Call"
@@ -117,6 +118,8 @@ class RemoteQueue:
             raise ConfigurationError(reply.load_failure)
 
     async def _write(self, request: etcd.ObjectCallRequest, deadline: float) -> Any:
+        if self._session is not None and self._session.is_worn_out:
+            self._session = None
         while True:
             session = self._session or await self.session(deadline)
             await session.wait_for_room()
@@ -124,10 +127,10 @@ class RemoteQueue:
                 request.client = session.client
                 try:
                     return await self._send(request, deadline)
-                except SessionExpired as error:
+                except (SessionExpired, SessionTaken) as error:
                     if self._session is session:
                         self._session = None
-                    if error.__cause__ is not None:
+                    if isinstance(error, SessionExpired) and error.__cause__ is not None:
                         raise  # An earlier attempt may have been executed.
 
     async def _send(self, request: etcd.ObjectCallRequest, deadline: float) -> Any:

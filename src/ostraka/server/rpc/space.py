@@ -96,6 +96,10 @@ class Space:
             return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
         return self._quota_headroom - size < min(self.quota // 8, self._host.flush_policy.flush_bytes)
 
+    def headroom(self) -> int:
+        """The bytes by which the data can grow, on the disk and in the quota."""
+        return max(min(self.disk_headroom, self._quota_headroom), 0) if self.quota else self.disk_headroom
+
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""
         return bool(self.full_members or self.quota or self._keyspaces.placer.placements.full_nodes)

@@ -19,12 +19,14 @@ import msgspec
 from ostraka.database.commands import (
     Command,
     CompareStates,
+    DropReplies,
     Failure,
     LeaseRenewed,
     MarkBootClock,
     MarkClock,
     MarkTime,
     MirrorStep,
+    RepliesDropped,
     Reply,
     ReportHash,
     ReportHashOfCopy,
@@ -46,8 +48,8 @@ from ostraka.sharding.commands.replies import *
 # Sharded keyspaces share these with the default one.
 _SharedCommand = (
     ReserveKeys | MirrorStep | MarkTime | MarkClock | MarkBootClock | CompareStates | ReportHash | ReportHashOfCopy
-)
-_SharedReply = Failure | LeaseRenewed | SessionBegun | TimeFound
+) | DropReplies
+_SharedReply = Failure | LeaseRenewed | RepliesDropped | SessionBegun | TimeFound
 
 AnyCommand: Final = union_of(Command, __name__) | _SharedCommand
 

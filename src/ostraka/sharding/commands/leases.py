@@ -55,6 +55,10 @@ class BeginSession(Command, frozen=True, tag=18):
     nonce: Unsigned
 
 
+class BeginTimedSession(BeginSession, frozen=True, tag=191):
+    """Begin a session with the rules of command version 19: see `database.sessions`."""
+
+
 class LeaseState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A lease. `ending`: the timestamp since which it gets no more keys or renewals; 0: it is alive."""
 

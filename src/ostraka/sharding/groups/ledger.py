@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ostraka.database import layout, time_map
 from ostraka.database.commands import (
     Code,
+    DropReplies,
     Failure,
     LeaseRenewed,
     MarkBootClock,
@@ -29,6 +30,7 @@ from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.lease import Leases
 from ostraka.database.mirror.actions import FINISHED_FENCE
 from ostraka.database.mirror.steps import SUPERSEDED
+from ostraka.database.sessions import ReadSessions
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry
@@ -43,6 +45,7 @@ from ostraka.sharding.commands import (
     BatchOutcome,
     BeginMove,
     BeginSession,
+    BeginTimedSession,
     CommitBatch,
     CommitBatchWithReasons,
     CorrectLeaseSize,
@@ -137,6 +140,7 @@ _LEDGER_QUERIES: Final = (
     ReadLeases,
     ReadDueLeases,
     ReadTtlLeases,
+    ReadSessions,
     IsNewest,
     ReadOutcomes,
     ReadRequest,
@@ -179,6 +183,8 @@ class Ledger(GroupMachine):
             CorrectLeaseSize: self._correct_lease_size,
             MarkTtlLease: self._mark_ttl_lease,
             BeginSession: self._begin_session,
+            BeginTimedSession: self._begin_session,
+            DropReplies: self._drop_replies,
             Abort: self._abort,
             AbortRequest: self._abort_request,
             WithoutRevision: self._without_revision,
@@ -282,6 +288,8 @@ class Ledger(GroupMachine):
                 return self._registry.due(query) if self._stop is None else DueLeases((), False, (), 0)
             case ReadTtlLeases():
                 return self._registry.ttl_leases(query)
+            case ReadSessions():
+                return self._registry.sessions
             case ReadMirrorProgress():
                 return self._mirror.progress()
             case ReadActionPart():
@@ -503,7 +511,10 @@ class Ledger(GroupMachine):
         return Done()
 
     def _begin_session(self, command: BeginSession) -> Reply:
-        return self._registry.begin_session(command.nonce)
+        return self._registry.begin_session(command.nonce, isinstance(command, BeginTimedSession))
+
+    def _drop_replies(self, command: DropReplies) -> Reply:
+        return self._registry.sessions.drop_replies(command)
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 

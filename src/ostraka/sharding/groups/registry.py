@@ -61,7 +61,7 @@ class Registry:
     def __init__(self, table: Table, leases: Leases) -> None:
         self._table: Final = table
         self._leases: Final = leases
-        self._sessions: Final = Sessions(TrackedTable(TableSection(table, group_layout.SESSIONS)))
+        self.sessions: Final = Sessions(TrackedTable(TableSection(table, group_layout.SESSIONS)))
         self._ending: Final[dict[LeaseId, Timestamp]] = {
             int.from_bytes(key[1:], "big", signed=True): int(row)
             for key, row in table.scan(*layout.span(group_layout.ENDING_LEASES))
@@ -74,10 +74,11 @@ class Registry:
         """Prepare for the commands of this entry."""
         self._index, self._now, self._position = entry.index, entry.stamp, 0
         self._leases.clock.epoch = entry.epoch
+        self.sessions.now = entry.stamp
 
     def save(self) -> None:
         """Write what the current entry has changed in memory."""
-        self._sessions.save()
+        self.sessions.save()
 
     # ---- Terms of transactions ---------------------------------------------------------------------------------------
 
@@ -112,7 +113,7 @@ class Registry:
         if terms.session is not None:
             result = terms.result or error_messages.REPLY_DISCARDED
             reply = result if isinstance(result, Failure) else committed_at(result, timestamp)
-            self._sessions.keep_reply(_as_request(terms.session), encode(reply), terms.session.user)
+            self.sessions.keep_reply(_as_request(terms.session), encode(reply), terms.session.user)
 
     # ---- Leases ------------------------------------------------------------------------------------------------------
 
@@ -222,14 +223,14 @@ class Registry:
 
     # ---- Sessions ----------------------------------------------------------------------------------------------------
 
-    def begin_session(self, nonce: int) -> Reply:
+    def begin_session(self, nonce: int, is_timed: bool) -> Reply:
         self._position += 1
-        client = self._sessions.begin(nonce, self._index, self._position)
+        client = self.sessions.begin(nonce, self._index, self._position, is_timed=is_timed)
         return client if isinstance(client, Failure) else SessionBegun(client)
 
     def _earlier_reply(self, request: SessionRequest) -> Reply | None:
         self._position += 1
-        earlier = self._sessions.earlier_reply(_as_request(request), self._index, self._position)
+        earlier = self.sessions.earlier_reply(_as_request(request), self._index, self._position)
         if not isinstance(earlier, bytes):
             return earlier
         reply, user = reply_and_user(earlier)

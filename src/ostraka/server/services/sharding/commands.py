@@ -32,7 +32,7 @@ from ostraka.model import refusal_texts
 from ostraka.model.requesters import Committer
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
-from ostraka.sharding.commands import BeginSession, KeyRange, SessionRequest
+from ostraka.sharding.commands import BeginSession, BeginTimedSession, KeyRange, SessionRequest
 from ostraka.sharding.leases import leases_of
 from ostraka.sharding.permissions import PermissionsChanged, check, permitted, permitted_before
 from ostraka.sharding.recovery import propose
@@ -88,7 +88,8 @@ def _work_of(
         case LeaseTimeToLive():
             return permitted(ledger, version, coordinator.leases.time_to_live(command))
         case RegisterSession():
-            return permitted_before(ledger, version, propose(ledger, BeginSession(command.nonce)))
+            begin = BeginTimedSession if coordinator.knows(Feature.REPLY_EXPIRY) else BeginSession
+            return permitted_before(ledger, version, propose(ledger, begin(command.nonce)))
         case _:
             raise AssertionError(f"not a command for a sharded keyspace: {command}")
 

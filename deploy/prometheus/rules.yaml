@@ -60,11 +60,19 @@ groups:
           summary: The mirror lags behind its source, or has stopped.
           description: *doctor
 
+      # The finding is missing while its node is down, which would reset a `for`.
+      - alert: OstrakaRestarts
+        expr: max by (namespace, job, kind) (max_over_time(ostraka_findings{kind="restarts"}[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A node restarts again and again.
+          description: *doctor
+
       # All other kinds, except old_history: it only advises a setting.
       - alert: OstrakaWarning
         expr: >
           max by (namespace, job, kind)
-          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror|old_history"}) > 0
+          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror|restarts|old_history"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

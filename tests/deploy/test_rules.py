@@ -20,6 +20,7 @@ ALERTS = {
     "certificate": "CertificateEnds",
     "space": "SpaceLow",
     "mirror": "MirrorLags",
+    "restarts": "Restarts",
 }
 ALWAYS, NEVER, LATELY = "1x70", "0x70", "0x68 1 1"  # A value for each minute.
 RUNNING = {'up{job="other"}': ALWAYS, 'ostraka_version{job="other"}': ALWAYS}
@@ -45,8 +46,11 @@ def test_each_finding_fires_one_alert(tmp_path):
     assert ALERTS.keys() <= KINDS.keys()
     alerts = {kind: [ALERTS.get(kind, "Warning")] for kind in KINDS} | {"old_history": []}  # That is only advice.
     tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), *alerts[kind]) for kind in KINDS]
+    lasting = KINDS.keys() - {"restarts"}  # Their alerts wait for some minutes.
     tests += [
-        case({name: each for kind in KINDS for name, each in findings(kind, "warning", NEVER, LATELY).items()}),
+        case({name: each for kind in lasting for name, each in findings(kind, "warning", NEVER, LATELY).items()}),
+        case(findings("restarts", "warning", "0x60 1 0 stale 1 0 0 1 stale 0 0"), "Restarts"),
+        case(findings("restarts", "warning", "1x50 0x19")),
         case(findings("leader", "outage", LATELY, LATELY, NEVER), "Outage"),
         case(findings("leader", "outage", ALWAYS, NEVER, NEVER), "Warning"),
         case({'up{job="db"}': "1 0x69", 'ostraka_version{job="db"}': "1", 'up{job="web"}': NEVER}, "Unreachable"),

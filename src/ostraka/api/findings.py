@@ -19,6 +19,7 @@ from ostraka.model.faults import faulty
 KINDS: Final = {
     "leader": "members have no leader",
     "down": "a node does not answer",
+    "restarts": "a node restarts again and again",
     "partition": "running nodes don't reach each other",
     "alarm": "an alarm is active",
     "slow_disk": "a disk is slow",

@@ -11,13 +11,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka import __version__
 from ostraka.api.findings import SETTLING_TIME, of_health
 from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Finding, Load, Sample
 from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.basics.metrics import Histogram
-from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.basics.config import ServerConfig
 from ostraka.server.basics.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.backlogs import BacklogSampler
@@ -30,6 +29,7 @@ from ostraka.server.monitoring.health_check import HealthCheck
 from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.monitoring.ranges import Ranges
+from ostraka.server.monitoring.restarts import report_restarts, start_text
 from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.shared_settings import shared_settings
 from ostraka.server.monitoring.slow_calls import SlowCallLog
@@ -79,13 +79,15 @@ class Monitor:
         self._unsent: list[Event] = []
         self._started: list[NodeId] = []  # The nodes of the cluster, without those that have never run.
 
-    def start(self, name: str) -> None:
-        """Begin to monitor the node with this name."""
-        if self._file is not None:
-            self._own.add(Report(events=self._file.read()))
+    def start(self, name: str, is_script: bool) -> None:
+        """Begin to monitor the node with this name. `is_script`: see `start_text`."""
+        earlier = [] if self._file is None else self._file.read()
+        self._own.add(Report(events=earlier))
+        if not is_script:
+            spawn(self._host, report_restarts(self._host, earlier, self._wall_clock() / SECOND))
         self._host.timeline.names[self._member.id] = name
         self._host.timeline.observers.append(self._keep)
-        self._host.timeline.record("process", f"{name} has started with Ostraka {__version__}")
+        self._host.timeline.record("process", start_text(name, is_script))
         self._member.group.on_role_changed += [self._peers.check_connections, self._changes.check_leader]
         self._member.fence.on_confirmed.append(lambda: self._peers.send(Report(own_health(self._member))))
         Task(self._host, self._tick, every=SECOND).start()

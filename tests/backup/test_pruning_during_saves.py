@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
+from ostraka.backup.chains.writer import bases_of
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.series import Writer, next_save
 from ostraka.backup.complete.survey import survey
@@ -25,7 +26,12 @@ def with_three_chains(directory, monkeypatch, is_last_recorded):
     saver.save(minutes=2000)  # A chain ends after a day.
     recorded = saver.series.newest
     saver.save(member="b", minutes=2000)
-    if not is_last_recorded:  # Its member has died, so the next save continues the chain before it.
+    if not is_last_recorded:  # The next save has chosen its chain just before this manifest came.
+
+        def earlier_bases(series, manifests):
+            return bases_of(series, {name: each for name, each in manifests.items() if not name.startswith("b-")})
+
+        monkeypatch.setattr("ostraka.admin.backup.scheduled.bases_of", earlier_bases)
         saver.series = replace(saver.series, newest=recorded)
         saver.time -= saver.time - Catalog(saver.place / f"{recorded}.manifest.json").choose()._manifest.ended
     saver.database.do(Put(b"new", b""))

@@ -38,6 +38,7 @@ from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manif
 from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, UNFINISHED, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
     MAX_IDLE_TIME,
+    PROGRESS_INTERVAL,
     BackupJob,
     BackupRecord,
     SaverCache,
@@ -57,7 +58,6 @@ from ostraka.model.paths import is_url
 from ostraka.system.resources import lower_priority
 
 MAX_NAME_DELAY: Final = 60  # Seconds by which a name may be later than its backup, if the earlier ones are taken.
-PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restore.
 
 
 class _Report(Reporter):
@@ -67,6 +67,7 @@ class _Report(Reporter):
         self.warnings: Final[list[str]] = []
         self._step = "reading the location of backups"
         self._amount = ""
+        self._steps = 0  # See `SaverOutput`. `say` is no step, since it also reports waits.
         self._lock: Final = threading.Lock()
 
     def say(self, text: str) -> None:
@@ -80,13 +81,14 @@ class _Report(Reporter):
             nonlocal done
             with self._lock:
                 done += amount
+                self._steps += 1
                 of_total = f" of {total:,}" if total else ""
                 self._amount = f": {title} {done:,}{of_total} {unit}"
 
         return advance
 
     def print_progress(self, seconds: int) -> None:
-        _print(SaverOutput(progress=f"has worked on a backup for {seconds} s; {self._step}{self._amount}"))
+        _print(SaverOutput(f"has worked on a backup for {seconds} s; {self._step}{self._amount}", self._steps))
 
     def warn(self, text: str) -> None:
         self.warnings.append(text)
@@ -135,6 +137,9 @@ def save_scheduled(job: BackupJob, cache: SaverCache | None = None, report: _Rep
     finally:
         with suppress(OSError):
             retention.delete_unfinished(disk, is_running=False)
+    # Storing the manifest may have hung, too. A listing without the manifest is too old to tell.
+    if _manifest_file(name, manifest) in retention.found.names:
+        _require_files(location, name, manifest, retention.found.names)
     record.shares_disk = isinstance(location, Directory) and _is_lost_with_data(location.path, job)
     notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
@@ -223,6 +228,8 @@ def _reserve_name(location: Location, survey: Survey, job: BackupJob, marker: by
 def _require_files(location: Location, name: str, manifest: Manifest, names: set[str]) -> None:
     chains = Chains(names)
     if any(chains.gap(part.file) if part.chain else part.file not in names for part in manifest.parts):
+        if _manifest_file(name, manifest) in names:
+            location.delete(_manifest_file(name, manifest))
         for part in manifest.parts:
             if not part.chain or part.chain.added:
                 location.delete(part.file)
@@ -240,7 +247,11 @@ def _store_manifest(location: Location, name: str, manifest: Manifest, series: S
         manifest.members = SavedMembers(job.flags.token, job.flags.peer_urls)
     if manifest.is_incremental:
         manifest.name = name
-    location.create(name + (INCOMPLETE if manifest.missing else COMPLETE), manifest.encode())
+    location.create(_manifest_file(name, manifest), manifest.encode())
+
+
+def _manifest_file(name: str, manifest: Manifest) -> str:
+    return name + (INCOMPLETE if manifest.missing else COMPLETE)
 
 
 def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJob) -> None:

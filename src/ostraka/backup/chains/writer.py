@@ -70,6 +70,8 @@ def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[st
 
     `Series.includes` is not enough: a save is recorded before it reads the keys. A copy of the volumes from between
     these steps has the record, and later gives the same revisions to other writes.
+
+    There is none after a complete backup that is not recorded yet: its save may hang, and delete these links later.
     """
     past = [
         manifest
@@ -77,6 +79,9 @@ def bases_of(series: Series, manifests: Mapping[str, Manifest]) -> dict[tuple[st
         if manifest.past.id == series.id and (manifest.past.writer == series.writer or backup_of(name) == series.newest)
     ]
     past.sort(key=lambda manifest: manifest.past.number)
+    complete = [manifest.past for manifest in manifests.values() if not manifest.missing]
+    if past and any(other.id == series.id and other.number > past[-1].past.number for other in complete):
+        return {}
     return {(end.part.kind, end.part.id): end for manifest in past for end in _ends_of(manifest) if end.part.chain}
 
 

@@ -15,6 +15,7 @@ from ostraka.system.whole_files import WholeFile
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
 MAX_IDLE_TIME: Final = 150  # Seconds for which the member keeps the process waiting for a job.
+PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restore.
 LACKS_SPACE: Final = re.compile(r"lacks (\d+) MiB for the backup")  # In the error of a save, or of one of its parts.
 
 
@@ -69,6 +70,7 @@ class SaverOutput(msgspec.Struct, omit_defaults=True):
     """A line of JSON from the process."""
 
     progress: str = ""
+    steps: int = 0  # With `progress`: a count that grows only while the job gets work done.
     description: str = ""  # For the event at the end of a job. Only a job that has succeeded has one.
     memory: bytes = b""  # For the next `SaverCache`.
 

@@ -2,6 +2,7 @@
 
 The members with `--backup-dir` tell each other their `BackupState` in their reports. The one with the lowest id saves,
 and after a failure it goes to the end of the line. This needs no agreement: at worst, two members save a backup each.
+A member whose save hangs leaves the line, but keeps trying until another one has saved: it may only seem to hang.
 With PBFT each member saves its own, since a faulty one could claim backups that don't exist.
 
 With a period, the member skips the backups of an unchanged cluster, and reports its last one as current instead.
@@ -18,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.complete.schedule import LACKS_SPACE
+from ostraka.backup.complete.schedule import LACKS_SPACE, PROGRESS_INTERVAL
 from ostraka.backup.complete.series_time import DAY, IDLE_INTERVAL
 from ostraka.database.commands import Series
 from ostraka.database.features import Feature
@@ -33,6 +34,7 @@ from ostraka.server.backup.midnights import MidnightCounter
 from ostraka.server.backup.series_writer import BackupSaver, SeriesWriter
 from ostraka.server.basics.config import FULL_BACKUP_INTERVAL, BackupSettings
 from ostraka.server.basics.records import BackupState, trusted_details
+from ostraka.server.monitoring.checks import BACKUP_OVERDUE
 from ostraka.server.rpc.member import Member
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
@@ -43,6 +45,9 @@ INCREMENTAL_RETRY_INTERVAL: Final[Duration] = 20 * SECOND
 """The least such time for incremental backups, or a third of their interval. An incomplete one counts as failed."""
 USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is current, even for a shorter interval.
 VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
+MIN_STALL_TIME: Duration = 90 * SECOND
+"""The least time without progress after which a save counts as hung. The usual time is half the interval."""
+assert MIN_STALL_TIME > 2 * PROGRESS_INTERVAL * SECOND, "a late report of progress is no stall"
 REVIEW_INTERVAL: Final[Duration] = 600 * SECOND  # Time between two checks of the backups by a former saver.
 
 _FAILED: Final = Problem(
@@ -96,6 +101,7 @@ class BackupSchedule:
         self._midnights: Final = MidnightCounter(member.host.clock.now, wall_clock())
         self._next_review: Instant = 0
         self._reviewed_shortfall = ""
+        self._saves = 0  # The number of saves that the saver has ended.
         self._may_skip_until: Instant = 0  # 0 unless this member's last attempt has saved a complete backup.
 
     @property
@@ -239,13 +245,34 @@ class BackupSchedule:
         is_settled = series is None or self.series.is_settled()
         now, midnights = self._wall_clock() / SECOND, self._midnights.count()
         save = partial(self._saver.save, now, self.series.heard(), series, is_settled, midnights)
+        spawn(self._member.host, self._watch_progress(self._saves))
         saved: tuple[str, str] = yield Wait(lambda done: save(lambda *result: done(result)))
+        self._saves += 1
         failure, description = saved
         self.series.record = self._saver.record()
         if series is not None and not failure:
             yield from self.series.finish(series)
         self._midnights.note(self.series.newest(), day)  # A save that spans midnight belongs to the day before.
         self._ended(failure, description)
+
+    def _watch_progress(self, earlier_saves: int) -> Waits[None]:
+        """Let the other members save while the backup is overdue, and the running save makes no progress."""
+        member, host = self._member, self._member.host
+        steps, advanced_at = None, host.clock.now()
+        while True:
+            yield Pause(CHECK_INTERVAL)
+            if self._saves != earlier_saves:
+                return
+            if steps != self._saver.steps():
+                steps, advanced_at = self._saver.steps(), host.clock.now()
+            if host.clock.now() - advanced_at < max(self._interval // 2, MIN_STALL_TIME):
+                member.records.backups = self._states[member.id]
+            elif BACKUP_OVERDUE in host.problems:
+                member.records.backups = None  # The others then see a member without `--backup-dir`.
+            elif member.records.backups is None:
+                # Not earlier: where all saves are that slow, none would ever end.
+                self._saver.abort("it has made no progress, and another member has saved a backup meanwhile")
+                return
 
     def _ended(self, failure: str, description: str) -> None:
         host, record = self._member.host, self.series.record

@@ -62,6 +62,12 @@ class BackupSaver(Protocol):
     ) -> None:
         """See `BackupJob`. `done` gets the reason of a failure or "", and the description of a saved backup."""
 
+    def steps(self) -> int:
+        """A count that changes while the running save makes progress."""
+
+    def abort(self, reason: str) -> None:
+        """End the running save as a failure."""
+
 
 class SeriesWriter:
     """This process as a writer of its cluster's series. `backup.complete.series` has the rules."""

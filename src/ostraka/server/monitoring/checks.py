@@ -25,7 +25,8 @@ MIN_FREE_SHARE: Final = 0.2  # The part of a quota that should be free.
 CERTIFICATE_NOTICE: Final = 30 * 86_400
 """Seconds before a certificate's end to warn; at most a quarter of its lifetime, as tools renew at a third."""
 MAX_NAMED_CLIENTS: Final = 5  # Maximum clients in a warning: those whose certificates end first.
-BACKUP_GRACE: Final = 60  # Seconds beyond two intervals after which a backup is overdue.
+BACKUP_GRACE = 60  # Seconds beyond two intervals after which a backup is overdue.
+BACKUP_OVERDUE: Final = "backup_overdue"  # The key of this problem in `Host.problems`.
 MAX_MIRROR_LAG: Final = 60  # Seconds.
 MAX_COPIER_SILENCE: Final = 20 * SECOND  # A copier makes a step each second.
 MAX_SIBLINGS: Final = 10
@@ -154,7 +155,7 @@ class Checks:
         if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:
             what = f"the scheduled backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             advice = "if `ostraka events` shows progress, wait; else read its log, and run `ostraka backup save`"
-            yield "backup_overdue", Problem(what, advice)
+            yield BACKUP_OVERDUE, Problem(what, advice)
 
     def _mirrors(self, time: float) -> Problems:
         mirrors = closed_mirrors(self._member)

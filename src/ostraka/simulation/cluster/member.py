@@ -333,6 +333,12 @@ class SimulatedBackups:
         self._computer.count("a scheduled backup")
         self._computer.after(roll(self._rng, SECOND), saved if roll(self._rng, 4) else partial(done, "by chance", ""))
 
+    def steps(self) -> int:
+        return 0
+
+    def abort(self, reason: str) -> None:
+        """Each save ends by itself within a second."""
+
 
 def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> Birth:
     """The birth record of a node that knows these members. With PBFT, later members know the first ones, too."""

@@ -55,7 +55,7 @@ from ostraka.transport.unix import short_path
 from ostraka.transport.urls import BACKUP_SOCKET, UNIX
 
 FOLDER: Final = "saved-backups"  # In the data directory.
-SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the other members from saving.
+SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep this member from trying again.
 
 
 class ScheduledBackups:
@@ -75,6 +75,7 @@ class ScheduledBackups:
         self._memory = b""  # See `SaverCache`.
         self._process: SaverProcess | None = None  # That of the last job.
         self._is_stopped = False
+        self._steps = 0  # See `SaverOutput`.
 
     def record(self) -> BackupRecord:
         return read_record(self._record, self._location)
@@ -104,6 +105,13 @@ class ScheduledBackups:
         job = replace(job, midnights=midnights)
         is_frequent = settings.interval < MAX_IDLE_TIME * SECOND
         self._task = self._listener.loop.create_task(self._run(job, done, keeps_process=is_frequent))
+
+    def steps(self) -> int:
+        return self._steps
+
+    def abort(self, reason: str) -> None:
+        if self._process is not None:
+            self._process.abort(reason)
 
     def space(self, needed: int) -> MemberSpace:
         """`needed`: the free bytes beyond the margin that puts need."""
@@ -158,6 +166,7 @@ class ScheduledBackups:
             self._process = SaverProcess(self._take_output)
         process = self._process
         description = ""
+        self._steps = 0
         access.backup_token = token = secrets.token_hex()
         try:
             with self._opened:
@@ -177,6 +186,7 @@ class ScheduledBackups:
     def _take_output(self, output: SaverOutput) -> None:
         self._memory = output.memory or self._memory
         if output.progress:
+            self._steps = output.steps
             timeline = self._listener.member.host.timeline
             timeline.record("backup", f"{timeline.name(self._listener.member.id)} {output.progress}")
 

@@ -59,6 +59,10 @@ class SaverProcess:
         self.reserve()
         self._process.stop()
 
+    def abort(self, reason: str) -> None:
+        """Kill the process, and let its job fail."""
+        self._ended(reason)
+
     def _send(self) -> None:
         if self._has_started and self._unsent:
             self._process.write(self._unsent)

@@ -1,4 +1,4 @@
-"""Elections after the leader's port has closed, for Raft and Multi-Paxos. The election timeout is one second."""
+"""Elections after a closed port or unusual silence, for Raft and Multi-Paxos. The election timeout is one second."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.consensus.raft import RAFT
-from ostraka.model.events import LinkUp, StoodStill
+from ostraka.model.events import ForgetLeader, LinkDown, LinkUp, PeerSilent, StoodStill
 from ostraka.model.ids import SECOND
 from tests.stories.story import Story
 
@@ -73,7 +73,7 @@ def test_votes_do_not_split_if_two_voters_ask_at_once(engine):
     assert (s.role(2), s.term(2)) == ("leader", 2)
 
 
-def test_a_silent_leader_is_replaced_only_after_the_election_timeout(engine):
+def test_a_broken_link_alone_starts_no_early_election(engine):
     s = scene(engine)
     s.crash(1)
     s.break_link(2, 1)
@@ -222,3 +222,82 @@ def test_a_forwarded_request_is_lost_soon_if_no_leader_follows(engine):
     kill_leader(s)
     s.advance(260)
     assert s.answer(write) == "lost"
+
+
+# Silence, and wrong suspicions.
+
+
+def suspect(s, peer, *nodes):
+    for n in nodes:
+        s.tell(n, PeerSilent(peer))
+
+
+def test_a_silent_leader_is_replaced_early(engine):
+    s = scene(engine)
+    s.only(2, 3)
+    suspect(s, 1, 2, 3)
+    s.advance(70)
+    assert (s.role(2), s.term(2)) == ("leader", 2)
+
+
+def test_the_silence_of_a_follower_changes_nothing(engine):
+    s = scene(engine)
+    suspect(s, 3, 1, 2)
+    assert s.status(1).leader == s.status(2).leader == 1
+
+
+def test_a_leader_that_is_only_forgotten_is_not_replaced_early(engine):
+    s = scene(engine)
+    s.only(2, 3)
+    s.tell(2, ForgetLeader())
+    s.tell(3, ForgetLeader())
+    s.advance(900)
+    assert s.term(2) == s.term(3) == 1
+
+
+@pytest.mark.parametrize("has_broken", [False, True])
+def test_requests_wait_for_a_suspected_leader_that_returns_unless_its_link_broke(engine, has_broken):
+    s = scene(engine)
+    s.hold("Forward")
+    write = s.propose(3, "b")
+    suspect(s, 1, 3)
+    if has_broken:
+        s.tell(3, LinkDown(1))
+    s.advance(2000)
+    s.deliver("Forward")
+    s.advance(100)
+    assert (s.answer(write).split()[0], s.state(3)) == ("lost" if has_broken else "committed", "a b")
+
+
+def test_a_needless_election_executes_each_request_once():
+    """Some requests are in the next leader's log, some only in the old one's, and one reaches the old leader late."""
+    s = scene(RAFT, linger=0)
+    s.lose("Appended")
+    writes = [s.propose(1, "b"), s.propose(3, "c")]
+    s.settle()
+    s.lose(sender=1)
+    writes += [s.propose(1, "d"), s.propose(3, "e")]
+    s.settle()
+    s.hold("Forward")
+    writes.append(s.propose(2, "f"))
+    suspect(s, 1, 2, 3)
+    s.advance(70)
+    s.free()
+    s.deliver("Forward")
+    s.advance(300)
+    assert all(s.answer(write).startswith("committed") for write in writes)
+    assert (s.role(2), sorted(s.state(1).split())) == ("leader", list("abcdef"))
+
+
+def test_a_leader_that_a_failed_candidate_deposes_is_elected_again_at_once(engine):
+    """The others hear the leader again before n2 asks for their votes."""
+    s = scene(engine, nodes=5)
+    s.lose(sender=1)
+    s.lose("RequestVote" if engine is RAFT else "Prepare")
+    suspect(s, 1, 2, 3, 4)
+    s.advance(70)
+    assert (s.role(2), s.term(2)) == ("candidate", 2)
+    s.free()
+    s.heartbeat(1)
+    s.advance(70)
+    assert (s.role(1), s.term(1)) == ("leader", 3)

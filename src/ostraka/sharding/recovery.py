@@ -13,7 +13,7 @@ from typing import Final
 from ostraka.database.commands import Command, Reply
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, NodeId
 from ostraka.sharding.commands import (
     Abort,
     Busy,
@@ -150,6 +150,13 @@ def recover_old(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Wo
         yield Together(tuple([_wait_for_release(group, holder) for holder in holders]))
         prepared = set((yield RunQuery(group, ListPrepared())))
         yield from recover(ledger, group, [holder for holder in holders if holder in prepared])
+
+
+def recover_abandoned(ledger: GroupId, group: GroupId, coordinator: NodeId) -> Work[None]:
+    """Release the locks of a coordinator that has probably failed. If it lives, it repeats the aborted attempts."""
+    yield GroupReadIndex(group)  # If it led this group, only the next leader may commit its last locks.
+    holders: tuple[TxnId, ...] = yield RunQuery(group, ListPrepared())
+    yield from recover(ledger, group, [holder for holder in holders if holder.node == coordinator])
 
 
 def _wait_for_release(group: GroupId, holder: TxnId) -> Work[None]:

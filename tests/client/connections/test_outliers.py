@@ -9,7 +9,9 @@ import pytest
 
 from ostraka.client import AsyncClient
 from ostraka.errors import OutcomeUnknown
+from ostraka.transport.http2 import Status
 from tests.client.connections.distant import Distant, Watching
+from tests.client.scripted import fails
 
 
 @asynccontextmanager
@@ -125,6 +127,17 @@ async def test_a_read_leaves_a_silent_endpoint_long_before_its_timeout():
         servers[0].silent = True
         took = sorted(await durations(client.get, 5))
         assert 0.25 < took[-1] < 1 and took[-2] < 0.1
+
+
+async def test_a_repeated_attempt_leaves_a_silent_endpoint_too():
+    servers = [Distant(work=0.002) for _ in range(3)]
+    async with client_of(*servers, timeout=30) as client:
+        await durations(client.get, 1)
+        while count_calls(servers) != [0, 0, 1]:  # Then the first endpoint is next.
+            await client.get("k")
+        servers[0].range, servers[1].silent = fails(Status.UNAVAILABLE, "etcdserver: no leader"), True
+        [took] = await durations(client.get, 0.01)
+        assert count_calls(servers) == [1, 1, 1] and took < 0.6
 
 
 async def test_a_write_stays_at_a_silent_endpoint_but_later_ones_go_elsewhere():

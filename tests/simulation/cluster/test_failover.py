@@ -44,7 +44,7 @@ def test_all_groups_of_a_dead_node_have_new_leaders_within_150_ms(engine, nodes)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", CONNECTION_FAULTS[1:])
+@pytest.mark.parametrize("fault", CONNECTION_FAULTS[2:])
 def test_a_fault_of_connections_causes_no_needless_election(engine, fault):
     world = start(engine, nodes=3, faults=[])
     injector = fault(3, world.rng("the fault"))

@@ -306,7 +306,13 @@ _CONSENSUS = (
         "Consensus protocol: raft, multipaxos, pbft, or your own as module:name. All nodes have the same, for ever.",
     ),
     Flag("heartbeat-interval", N, "100", "Time between heartbeats of the leader, in milliseconds."),
-    Flag("election-timeout", N, "1000", "Time without a heartbeat before an election starts, in milliseconds."),
+    Flag(
+        "election-timeout",
+        N,
+        "1000",
+        "Time without a heartbeat before an election starts, in milliseconds. Up to the default, a silent leader on a\n"
+        "      local network is replaced sooner.",
+    ),
     Flag(
         "leader-priority",
         N,

@@ -60,6 +60,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.ledger import Ledger, LedgerShard
 from ostraka.sharding.groups.shard import Shard
 from ostraka.sharding.permissions import close, require
+from ostraka.sharding.recovery import recover_abandoned
 
 MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time from one round of the clean-up to the next."""
@@ -137,6 +138,13 @@ class Keyspaces:
         """The nodes that serve a group, as far as this node knows. A placed group's preferred leader is the first."""
         members = self._group.meta.members
         return self.placer.routes.get(group) or members.voters + members.learners
+
+    def release_locks_of(self, coordinator: NodeId) -> None:
+        """End the transactions of a silent node in this node's groups, so that no writer has to wait for them."""
+        for keyspace in self.open():
+            for group in keyspace.groups:
+                work = recover_abandoned(keyspace.keyspace.ledger, group, coordinator)
+                keyspace.run(work, lambda _result, _error: None)
 
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the keyspaces' data."""

@@ -14,6 +14,7 @@ Evidence: tests/server/tasks/test_silent_peers.py, tests/clusters/test_silent_ma
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from typing import Final
 
 from ostraka.consensus.shared.failover import INTERVALS_PER_TIMEOUT
@@ -52,7 +53,7 @@ class Silence:
         if received_bytes == self._received_bytes:
             self.length += TICK
             return
-        self._longest_gap *= 0.5 ** (TICK / GAP_HALF_LIFE)
+        self._longest_gap *= 0.5 ** ((self.length + TICK) / GAP_HALF_LIFE)
         # No election timer would have outlasted a longer gap. That was an outage, and must not delay the next failover.
         if self.length < 2 * self._settings.election_timeout:
             self._longest_gap = max(self._longest_gap, self.length)
@@ -65,7 +66,10 @@ class Silence:
 class SilenceDetector:
     """Sends this node's signs of life, and judges those of its peers."""
 
-    def __init__(self, host: Host, default: Group, network: PeerNetwork) -> None:
+    def __init__(
+        self, host: Host, default: Group, network: PeerNetwork, on_suspected: Callable[[NodeId], None]
+    ) -> None:
+        self._on_suspected: Final = on_suspected
         self._host: Final = host
         self._default: Final = default
         self._network: Final = network
@@ -143,9 +147,14 @@ class SilenceDetector:
             self._suspects.discard(peer)
         elif peer not in self._suspects and now >= self._trusts_until:
             self._suspects.add(peer)
-            for group in self._host.groups.values():
-                if group.leader == peer:
-                    group.add_event(PeerSilent(peer))
+            self.suspect(peer)
+
+    def suspect(self, peer: NodeId) -> None:
+        """Act as if this peer had failed."""
+        for group in self._host.groups.values():
+            if group.leader == peer:
+                group.add_event(PeerSilent(peer))
+        self._on_suspected(peer)
 
     def _on_echo(self, sender: NodeId, echo: wire.Echo) -> None:
         if sender not in self._peers():

@@ -105,6 +105,22 @@ class ConnectionFault(RecurringFault):
         world.at(world.now + duration, partial(world.network.heal, [(node, peer), (peer, node)]))
 
 
+class WrongSuspicions(ConnectionFault):
+    name = "a member pauses briefly, and some others take it for silent"
+
+    def disconnect(self, world: Simulation, node: NodeId, peers: list[NodeId]) -> None:
+        duration = self._between(MILLISECOND, 80 * MILLISECOND)  # Often it returns in the middle of the election.
+        world.pause(node, duration)
+        for peer in peers:
+            if roll(self._rng, 4):
+                world.at(world.now + self._between(0, duration // 2), partial(self._suspect, world, peer, node))
+
+    def _suspect(self, world: Simulation, judge: NodeId, node: NodeId) -> None:
+        member = world.members[judge]
+        if member.server is not None and member.group is not None:
+            member.post(partial(member.server.silence_detector.suspect, abs(node)))
+
+
 class ClosedConnections(ConnectionFault):
     name = "a proxy before a member's port restarts, so the member must call the others"
 

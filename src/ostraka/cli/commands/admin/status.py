@@ -12,7 +12,7 @@ from urllib.parse import unquote
 from rich.filesize import decimal
 
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, SILENCE_THRESHOLD, VERSION
 from ostraka.cli.connection import open_client
 from ostraka.cli.exit_codes import DONE, NOT_DONE
 from ostraka.cli.options import command_parser
@@ -24,9 +24,15 @@ from ostraka.text import printable
 
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
-_COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "build")
+_COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "suspects", "build")
 # etcd sends none of these.
-_TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION, "held_command_version": HELD_VERSION}
+_TRAILERS = {
+    "build": BUILD,
+    "engine": ENGINE,
+    "ostraka_version": VERSION,
+    "held_command_version": HELD_VERSION,
+    "silence_threshold_ms": SILENCE_THRESHOLD,
+}
 
 
 def status(arguments: Sequence[str]) -> int:
@@ -69,4 +75,5 @@ def _row(endpoint: str, reply: Any, details: dict[str, str]) -> Sequence[object]
     member = (endpoint, details["name"], f"{reply.header.member_id:x}", details["engine"], version)
     numbers = (reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex)
     leads = reply.leader == reply.header.member_id
-    return *member, decimal(reply.dbSize), leads, *numbers, ", ".join(reply.errors), details["build"]
+    suspects = f"after {threshold} ms" if (threshold := details["silence_threshold_ms"]) else ""
+    return *member, decimal(reply.dbSize), leads, *numbers, ", ".join(reply.errors), suspects, details["build"]

@@ -10,7 +10,17 @@ from urllib.parse import quote
 
 from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, DEFRAGMENTED, ENGINE, HELD_VERSION, KEYSPACE_PORT, STORE, VERSION
+from ostraka.api.services import (
+    BUILD,
+    DATA_NODE,
+    DEFRAGMENTED,
+    ENGINE,
+    HELD_VERSION,
+    KEYSPACE_PORT,
+    SILENCE_THRESHOLD,
+    STORE,
+    VERSION,
+)
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -29,7 +39,7 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model import refusal_texts
-from ostraka.model.ids import SECOND, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, NodeId
 from ostraka.server.basics.version import (
     BUILD_NAME,
     CLUSTER_VERSION,
@@ -106,6 +116,8 @@ class Maintenance:
         rpc.call.reply_trailers = lambda: metadata_block(trailers)
         member, status = self.member, (yield from rpc.keyspace.status(rpc))
         overview: DatabaseStatus = member.read(ReadStatus())
+        if threshold := member.host.health.silence_thresholds.get(status.leader):
+            trailers.append((SILENCE_THRESHOLD, str(threshold // MILLISECOND)))
         if HOLDS_VERSION in member.host.problems:
             trailers.append((HELD_VERSION, str(max(overview.cluster_version, 1))))
         errors = [  # As in etcd, an unknown member is omitted.

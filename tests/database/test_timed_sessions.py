@@ -158,6 +158,16 @@ def test_replies_expire_by_the_time_of_the_log_and_their_session_goes_on(store):
     assert write(store, session) == c.PutDone(4)
 
 
+def test_replies_expire_although_a_long_downtime_has_set_the_clock_back(store):
+    day = 86_400 * SECOND
+    store.do(c.MarkClock(0, day))
+    store.do(c.MarkClock(0, 100 * day, True))
+    write(store, ClusterSession(store.session()))
+    store.do(c.MarkClock(0, 1000 * day, True))
+    expire(store, SECOND)
+    assert not replies(store)
+
+
 def test_the_replies_of_an_older_release_expire_after_the_upgrade():
     store = LocalDatabase(DictTable())
     request = Request(c.encode(PUT), store.session(), 1)

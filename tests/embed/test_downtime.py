@@ -12,6 +12,7 @@ import pytest
 import ostraka
 from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
+from ostraka.database.sessions import ReadSessions
 from ostraka.recipes import AsyncQueue
 from ostraka.server.tasks import downtime
 from tests.embed.addresses import free_addresses
@@ -59,6 +60,25 @@ def command(world, *words):
     done = run_in(world, [sys.executable, "-m", "ostraka", *map(str, words)])
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+@in_both_kinds
+def test_the_next_script_drops_the_replies_of_an_earlier_one(program, keyspace):
+    def stored_bytes(run):
+        served = next(served for served in run.node._server.member.served.all() if served.name == keyspace)
+        return served.time_map_replica().query(ReadSessions()).reply_bytes
+
+    with program() as run:
+        run.do(run.db.put("large", bytes(10_000)))
+        run.do(run.db.delete("large", prev_kv=True))
+    time.sleep(10)
+    with program() as run:
+        run.do(run.db.put("small"))
+        assert stored_bytes(run) > 10_000, "a worker may be about to retry"
+    time.sleep(300)
+    with program() as run:
+        run.do(run.db.put("small"))
+        assert stored_bytes(run) < 100
 
 
 @in_both_kinds

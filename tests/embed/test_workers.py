@@ -5,6 +5,7 @@ import dataclasses
 import fcntl
 import json
 from contextlib import closing
+from copy import deepcopy
 from datetime import datetime
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -129,6 +130,17 @@ class Catalogue:
     @ostraka.read
     def fail(self, how: int):
         raise [self.Missing(7), KeyError((1, 2)), json.JSONDecodeError("odd", "{", 0), OSError(2, "gone")][how]
+
+
+def test_clones_of_a_process_each_make_their_own_call(tmp_path):
+    async def run():
+        async with Node(replicate(Counter), data_dir=tmp_path, timeout=60) as node:
+            one, other = (replicate(Counter, client=node.client()) for _ in range(2))
+            await one.add(1)
+            other._queue._session = deepcopy(one._queue._session)
+            assert [await one.add(1), await other.add(1), await one.add(1)] == [2, 3, 4]
+
+    asyncio.run(run())
 
 
 def test_a_read_raises_the_same_exception_in_each_process(tmp_path):

@@ -2,7 +2,7 @@
 
 The row `zl` has that downtime, and a reading of the machine's clocks with its cluster time. At the next opening, more
 time has passed than cluster time shows, and the difference is the new downtime. One command counts it and replaces the
-reading, so it counts once. History, tokens and sessions stay with cluster time.
+reading, so it counts once. The replies of sessions expire by it, too. History and tokens stay with cluster time.
 
 Within one boot, the uptime measures it, since nobody can set that clock. Only the wall clock reaches across boots.
 

@@ -90,7 +90,7 @@ class Database:
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices, context.epoch = [], entry.epoch
         context.leases.clock.epoch = entry.epoch
-        context.sessions.now = entry.stamp
+        context.sessions.now = context.sessions.time_at(entry.stamp)
         context.indexed_changes = 0
         context.take_efforts()
         context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))

@@ -32,6 +32,7 @@ import msgspec
 from ostraka.database import error_messages, layout
 from ostraka.database.commands import DropReplies, Failure, RepliesDropped
 from ostraka.database.digest import TrackedTable
+from ostraka.database.lease_clock import LeaseClock
 from ostraka.model.ids import SECOND, ClusterTime, Duration, Index
 from ostraka.model.machine import Query
 from ostraka.model.request_numbers import END_OF_POSITION, POSITION_SHIFT, TAG_MASK, TAGGED
@@ -107,16 +108,22 @@ def reply_key(client: int, number: int) -> bytes:
 class Sessions:
     """All sessions, in memory and in the table, the least recently used first."""
 
-    def __init__(self, table: TrackedTable, max_sessions: int = MAX_SESSIONS) -> None:
+    def __init__(self, table: TrackedTable, max_sessions: int = MAX_SESSIONS, clock: LeaseClock | None = None) -> None:
+        """`clock`: that of the group's leases. So a directory's downtime counts as idle time."""
+        self._clock: Final = clock
         self._table, self._max_sessions = table, max_sessions
         stored = table.scan(*layout.span(layout.SESSIONS))
         rows = [(int.from_bytes(key[1:], "big"), _decode(row)) for key, row in stored]
         self._by_client = dict(sorted(rows, key=lambda row: row[1].last_used))
         self._changed: dict[int, None] = {}
-        self.now: ClusterTime = 0  # The time of the current entry.
+        self.now: ClusterTime = 0  # The time of the current entry: see `time_at`.
         self.reply_bytes = sum([session.size for session in self._by_client.values()])
         row = table.get(reply_key(0, 0))
         self.forgotten_upto = -1 if row is None else int(row)  # The last index at which a removed session was used.
+
+    def time_at(self, stamp: ClusterTime) -> ClusterTime:
+        """The sessions' time at this cluster time."""
+        return stamp if self._clock is None else self._clock.time(stamp)
 
     def begin(self, nonce: int, index: Index, position: int, key: bytes = b"", is_timed: bool = False) -> int | Failure:
         """Begin a session and return its id. If there are too many, the least recently used one is evicted.
@@ -261,7 +268,7 @@ class Sessions:
             if session.used_at is None:  # It may have been used a moment ago, so its idle time begins now.
                 session.used_at = self.now
                 session.doubtful = (0, session.floor)
-            elif time - session.used_at >= NUMBER_TIME:
+            elif self._idle_time(session.used_at, time) >= NUMBER_TIME:
                 self._discard_replies(client, session, max(session.floor, *numbers))
             else:
                 for number in numbers:
@@ -288,9 +295,10 @@ class Sessions:
             if session.used_at is None:
                 yield client, session, []
                 continue
-            if time - session.used_at >= NUMBER_TIME:
+            idle_time = self._idle_time(session.used_at, time)
+            if idle_time >= NUMBER_TIME:
                 numbers = list(session.replies)
-            elif session.size and time - session.used_at >= REPLY_TIME:
+            elif session.size and idle_time >= REPLY_TIME:
                 numbers = [number for number, size in session.replies.items() if size != _DROPPED]
             elif session.size > TINY_REPLY_BYTES and session.used_at < large_before:
                 numbers = [number for number, size in session.replies.items() if size > TINY_REPLY_BYTES]
@@ -298,6 +306,10 @@ class Sessions:
                 continue
             if numbers:
                 yield client, session, numbers
+
+    def _idle_time(self, used_at: ClusterTime, time: ClusterTime) -> Duration:
+        """The clock is set back after a downtime of more than a year."""
+        return NUMBER_TIME if used_at > time and used_at > self.now else time - used_at
 
     def save(self) -> None:
         """Write the changed sessions to the table: once for each entry, not for each request."""

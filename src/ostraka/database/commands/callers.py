@@ -27,7 +27,7 @@ class SessionBegun(Reply, frozen=True, tag=4):
 class DropReplies(Command, frozen=True, tag=190):
     """Drop stored replies of idle sessions: see `Sessions.drop_replies`. Since command version 19.
 
-    `time`: the proposer's estimate of the cluster time. The entry's own time counts if it is earlier.
+    `time`: the proposer's estimate of `Sessions.now`. The entry's own time counts if it is earlier.
     `large_before`: space is short, so sessions that were last used before this time lose their large replies.
     """
 

@@ -44,6 +44,11 @@ class ReplyExpiry:
         self._member: Final = member
         self._progress: dict[ServedKeyspace, _Progress] = {}
 
+    def check_after_start(self) -> None:
+        """Search at once. A directory has just counted its downtime, and a script may end before the next check."""
+        self._progress = {}
+        self.check(is_full=False)
+
     def check(self, is_full: bool) -> None:
         """Call this after each check of the disk. A keyspace without a quorum holds up no other."""
         member = self._member
@@ -58,14 +63,14 @@ class ReplyExpiry:
     def _expire(self, group: Group, progress: _Progress, is_full: bool) -> Waits[None]:
         host, space = self._member.host, self._member.space
         now = host.clock.now()
-        cluster_time = _cluster_time(group, progress, now)
         sessions = group.query(ReadSessions())
+        time = sessions.time_at(_cluster_time(group, progress, now))
         is_full = is_full or bool(space.full_members)
         allowed = 0 if is_full else space.headroom() // HEADROOM_DIVISOR
         if now < (progress.next_urgent_search if sessions.reply_bytes > allowed else progress.next_search):
             return
-        large_before = cluster_time - FULL_IDLE_TIME if is_full else sessions.time_that_leaves(allowed)
-        command = DropReplies(cluster_time, max(large_before, 0))
+        large_before = time - FULL_IDLE_TIME if is_full else sessions.time_that_leaves(allowed)
+        command = DropReplies(time, max(large_before, 0))
         progress.next_search = now + SEARCH_INTERVAL
         if not sessions.would_drop(command):
             progress.next_urgent_search = now + MIN_SEARCH_INTERVAL

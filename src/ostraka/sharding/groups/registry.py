@@ -61,7 +61,7 @@ class Registry:
     def __init__(self, table: Table, leases: Leases) -> None:
         self._table: Final = table
         self._leases: Final = leases
-        self.sessions: Final = Sessions(TrackedTable(TableSection(table, group_layout.SESSIONS)))
+        self.sessions: Final = Sessions(TrackedTable(TableSection(table, group_layout.SESSIONS)), clock=leases.clock)
         self._ending: Final[dict[LeaseId, Timestamp]] = {
             int.from_bytes(key[1:], "big", signed=True): int(row)
             for key, row in table.scan(*layout.span(group_layout.ENDING_LEASES))
@@ -74,7 +74,7 @@ class Registry:
         """Prepare for the commands of this entry."""
         self._index, self._now, self._position = entry.index, entry.stamp, 0
         self._leases.clock.epoch = entry.epoch
-        self.sessions.now = entry.stamp
+        self.sessions.now = self.sessions.time_at(entry.stamp)
 
     def save(self) -> None:
         """Write what the current entry has changed in memory."""

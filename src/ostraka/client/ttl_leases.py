@@ -10,6 +10,7 @@ Reasons:  docs/decisions/0007-leases.md.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, TypeVar
@@ -21,6 +22,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds
 from ostraka.errors import LeaseNotFound
+from ostraka.model.ids import SECOND
 
 MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live longer.
 MAX_REMEMBERED_KEYS = 10_000  # Keys that one client remembers. It forgets the least recently put ones.
@@ -35,7 +37,8 @@ class _KeyLeases:
 
     def __init__(self) -> None:
         self._grants = 0
-        self.leases: Final[deque[tuple[int, float]]] = deque(maxlen=MAX_REMEMBERED_LEASES)  # Ids and earliest ends.
+        # Ids and earliest ends, by `lease.clock` and by the wall clock. Only that one shows the pause of a snapshot.
+        self.leases: Final[deque[tuple[int, float, int]]] = deque(maxlen=MAX_REMEMBERED_LEASES)
 
     def _extra(self, ttl: int) -> int:
         """The seconds for which the key may outlive its TTL. They begin at 0, so a key that is rarely put is exact."""
@@ -43,14 +46,18 @@ class _KeyLeases:
 
     def find(self, ttl: int) -> int:
         """A lease that ends soon after this TTL, or 0."""
-        end = lease.clock() + ttl
-        return next((number for number, its_end in self.leases if end < its_end <= end + self._extra(ttl)), 0)
+        end, wall_end = lease.clock() + ttl, time.time_ns() + ttl * SECOND
+        for number, its_end, its_wall_end in self.leases:
+            if end < its_end <= end + self._extra(ttl) and wall_end < its_wall_end:
+                return number
+        return 0
 
     async def grant(self, calls: Calls, ttl: int, timeout: Seconds | None) -> int:
         sent, seconds = lease.clock(), ttl + self._extra(ttl)
+        wall_end = time.time_ns() + seconds * SECOND
         number = await lease.grant_unrenewed(calls, seconds, timeout, key_ttl=ttl)
         self._grants += 1
-        self.leases.appendleft((number, sent + seconds))
+        self.leases.appendleft((number, sent + seconds, wall_end))
         return number
 
 

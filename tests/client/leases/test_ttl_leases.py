@@ -3,12 +3,13 @@
 from bisect import bisect_left, insort
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from ostraka.api import etcd
 from ostraka.api.ttl_leases import key_ttl_of, new_ttl_lease_id, ttl_in_id
-from ostraka.client import lease
+from ostraka.client import lease, ttl_leases
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.database import commands as c
 from ostraka.database.lease import FIRST_KEY_WAIT, MAX_TTL, NEXT_KEY_WAIT
@@ -50,6 +51,7 @@ class Cluster:
         self.store.do(c.ClusterVersion(c.COMMAND_VERSION))
         self.leases = self.store.database._context.leases
         monkeypatch.setattr(lease, "clock", lambda: self.store.now / SECOND)
+        monkeypatch.setattr(ttl_leases, "time", SimpleNamespace(time_ns=lambda: self.store.now))
 
     async def unary(self, path, request, timeout, **options):
         self.requests[path] += 1
@@ -171,3 +173,14 @@ async def test_ten_saves_a_second_end_with_level_memory(monkeypatch, sessions, s
     assert peaks[3][0] <= 1.1 * peaks[1][0] and peaks[3][2] <= 1.1 * peaks[1][2]
     assert cluster.requests[lease.GRANT] > 2 * bound
     assert cluster.requests["put"] == 10 * seconds, "no put has met an ended lease"
+
+
+async def test_a_clone_does_not_reuse_a_lease_that_has_aged_since_its_snapshot(monkeypatch):
+    cluster = Cluster(monkeypatch)
+    monkeypatch.setattr(lease, "clock", lambda: 0.0)
+    for _ in range(3):
+        await cluster.put(b"k")
+    assert cluster.requests[lease.GRANT] == 2
+    cluster.wait(TTL * SECOND // 2)
+    await cluster.put(b"k")
+    assert cluster.requests[lease.GRANT] == 3

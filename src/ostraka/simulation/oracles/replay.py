@@ -22,6 +22,7 @@ from ostraka.database.mvcc import UNREAD, is_unread
 from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.ids import Index
 from ostraka.model.machine import Change, Outcome
+from ostraka.model.request_numbers import TAGGED
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.simulation.cluster.database import NEXT_VERSION_COMMAND, SideMachine
 from ostraka.simulation.oracles.auth_model import AuthModel
@@ -49,6 +50,7 @@ _AUTH: Final = get_args(commands.AuthCommand)
 _IN_KEYSPACES: Final = (commands.InKeyspace, commands.DeleteKeyspace, commands.DeleteClosedKeyspace)
 """The commands that change permissions in sharded keyspaces."""
 
+_REPLIES_DROPPED: Final = {commands.encode(commands.RepliesDropped(more)) for more in (False, True)}
 _REPEATED_AFTER_LOGIN: Final = (
     commands.encode(error_messages.USER_EMPTY),
     commands.encode(error_messages.AUTH_OLD_REVISION),
@@ -98,6 +100,7 @@ class Replay:
         self.on_calls: Callable[[Request, bytes, bytes | None], None] = lambda request, calls, reply: None
         self._reference: Final = Reference()
         self._sessions: Final[dict[int, Session]] = {}
+        self._has_dropped_replies = False  # True once a retry may find its reply gone.
         self._auth = AuthModel()
         self._lacks_space: Final[dict[int, bool]] = {}  # The last alarm of each member.
         self._after: Final = [_Revisions(1, -1, self._auth)]  # The store's revisions after each entry, by index.
@@ -157,6 +160,7 @@ class Replay:
             assert not number or (0, number) not in self.executed, (
                 f"request {number} without a session was executed twice"
             )
+            self._has_dropped_replies |= reply in _REPLIES_DROPPED
             self._execute(request, reply)
             return
         session = self._sessions.get(client)
@@ -168,7 +172,8 @@ class Replay:
         if session.floor < request.acked < number:
             session.floor = request.acked
         if number <= session.floor:
-            assert reply == commands.encode(error_messages.REPLY_DISCARDED), (
+            is_taken = number >= TAGGED and reply == commands.encode(error_messages.POSITION_TAKEN)
+            assert is_taken or reply == commands.encode(error_messages.REPLY_DISCARDED), (
                 f"request {client}/{number} was acknowledged, but the reply is {reply!r}"
             )
         elif number in session.replies:
@@ -176,6 +181,8 @@ class Replay:
             user = self._user_of(request)
             if self._auth.enabled and not (user and user == session.users[number]):
                 first = commands.encode(error_messages.REPLY_OF_ANOTHER_USER)
+            if self._has_dropped_replies and reply == commands.encode(error_messages.REPLY_DISCARDED):
+                return
             assert reply == first, f"request {client}/{number} was answered {first!r}, and then {reply!r}"
         else:
             if reply in _REPEATED_AFTER_LOGIN or reply == commands.encode(error_messages.CODE_CHANGES):
@@ -187,7 +194,8 @@ class Replay:
     def _signed_request(self, request: Request, reply: bytes) -> None:
         """Check a signed request, which is executed at most once. `signed_users` checks its permissions."""
         name, done = (request.client, request.number), commands.decode_reply(reply)
-        if not request.client or done in (error_messages.SESSION_UNKNOWN, error_messages.REPLY_DISCARDED):
+        is_taken = request.number >= TAGGED and done == error_messages.POSITION_TAKEN
+        if not request.client or is_taken or done in (error_messages.SESSION_UNKNOWN, error_messages.REPLY_DISCARDED):
             return
         if name in self.executed:
             assert reply == self.executed[name], f"request {name} was answered differently the second time: {done}"

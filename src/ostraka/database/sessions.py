@@ -67,7 +67,7 @@ class Session(msgspec.Struct, array_like=True):
     replies: dict[int, int] = {}  # The size of each stored reply by its request's number, in the order of execution.
     key: bytes = b""  # The public key that all requests must be signed with; empty: requests are not signed.
     used_at: ClusterTime | None = None  # The time of the last request; None: the session is not timed.
-    positions: dict[int, None] = {}  # The positions of the tagged numbers in `replies`.
+    positions: dict[int, int] = {}  # The tagged numbers in `replies`, by their positions.
     doubtful: tuple[int, int] | None = None  # The lowest and the highest number that was forgotten without a proof.
 
 
@@ -227,7 +227,7 @@ class Sessions:
         if len(session.replies) >= MAX_REPLIES or session.size + size > MAX_REPLY_BYTES:
             self._make_space(client, session, size)
         if number >= TAGGED and session.used_at is not None:
-            session.positions[number >> POSITION_SHIFT] = None
+            session.positions[number >> POSITION_SHIFT] = number
         session.replies[number] = size
         session.size += size
         self.reply_bytes += size
@@ -337,11 +337,16 @@ class Sessions:
         has_tags = floor >= TAGGED and session.used_at is not None
         if has_tags:
             floor |= END_OF_POSITION  # A request that has found its position taken must never be executed.
-        numbers = [number for number in session.replies if number <= floor]
+        positions, position = session.positions, floor >> POSITION_SHIFT
+        is_next = is_acked and position - 1 == session.floor >> POSITION_SHIFT
+        if is_next and position in positions and len(positions) == len(session.replies):
+            numbers = [positions[position]]  # The usual case needs no search.
+        else:
+            numbers = [number for number in session.replies if number <= floor]
         tags = session.floor ^ floor  # From an `acked`: the XOR of its sender's tags since the last one.
         for number in numbers:
             self._discard_reply(client, session, number)
-            session.positions.pop(number >> POSITION_SHIFT, None)
+            positions.pop(number >> POSITION_SHIFT, None)
             tags ^= number
         if has_tags and numbers and (tags & TAG_MASK or not is_acked):
             # A clone may still wait for one of these replies. Or a request has never arrived, which looks the same.

@@ -52,6 +52,15 @@ groups:
           summary: A disk or quota is nearly full.
           description: *doctor
 
+      # Puts go on while a majority has space, so nothing else may show this.
+      - alert: OstrakaDiskFull
+        expr: max by (namespace, job, kind) (ostraka_findings{kind="full_disk"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The disk of a node is full.
+          description: *doctor
+
       - alert: OstrakaMirrorLags
         expr: max by (namespace, job, kind) (ostraka_findings{kind="mirror"}) > 0
         for: 5m
@@ -72,7 +81,7 @@ groups:
       - alert: OstrakaWarning
         expr: >
           max by (namespace, job, kind)
-          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|mirror|restarts|old_history"}) > 0
+          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|full_disk|mirror|restarts|old_history"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -19,6 +19,7 @@ ALERTS = {
     "restore": "RestoreIncomplete",
     "certificate": "CertificateEnds",
     "space": "SpaceLow",
+    "full_disk": "DiskFull",
     "mirror": "MirrorLags",
     "restarts": "Restarts",
 }

@@ -31,6 +31,7 @@ KINDS: Final = {
     "settings": "the nodes have different settings, or doubtful ones",
     "clock": "the clocks differ",
     "space": "a disk or quota is nearly full",
+    "full_disk": "a node's disk is full",
     "old_history": "old history takes far more space than the present values",
     "short_history": "history was compacted early for lack of space",
     "data_dir": "a node's data is not in its configured directory",
@@ -82,9 +83,9 @@ _CONDITIONS: Final = {
 }
 _ALARMS: Final = {
     "NOSPACE": (
-        "the disk or the quota of a member is full, so puts are refused",
-        "delete keys, and run `ostraka compaction --all`, with --keyspace for sharded keys; "
-        "or delete other files, or raise the quota",
+        "the quota is full, or too few members have disk space, so puts are refused",
+        "start members that are down, and delete other files on full disks; if the data itself is too large, enlarge "
+        "the disks or the quota, or delete keys and run `ostraka compaction --all`, with --keyspace for sharded keys",
     ),
     "CORRUPT": (
         "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",

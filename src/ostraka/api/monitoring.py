@@ -166,7 +166,8 @@ class Health(msgspec.Struct, frozen=True):
     had_leader: bool = False  # True if it knew a leader, or has started, within `findings.SETTLING_TIME`.
     has_new_links: bool = False  # True if `links` has changed within that time.
     last_backup: Time = 0  # 0: it knows no scheduled backup.
-    condition: Text = "healthy"  # Relative to the others. Or "slow disk", "slow process", "stalled".
+    condition: Text = "healthy"  # Relative to the others. Or "full disk", "slow disk", "slow process", "stalled".
+    disk_space: Text = "ample"  # Or "low", "full".
 
 
 class NodeStatus(msgspec.Struct):

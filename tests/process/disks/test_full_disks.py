@@ -18,7 +18,6 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.client import Client
-from ostraka.consensus.quorum import faulty
 from ostraka.errors import Compacted, NoSpace, OstrakaError, OutcomeUnknown, Overloaded, Unavailable
 from ostraka.harness.cluster import Cluster, MemberProcess
 from ostraka.server.tasks.disk_space import (
@@ -38,8 +37,8 @@ pytestmark = pytest.mark.slow
 
 
 SIZE = RESERVE_BYTES + RECOVERED_FREE_BYTES + (96 << 20)
-FULL = range(1 + faulty(size(3)), 1 + size(3))
-"""Numbers of members with a full disk. With PBFT more than f of them must report it, because one may lie."""
+FULL = range(2, 1 + size(3))
+"""Numbers of members with a full disk that stop puts."""
 
 
 @pytest.fixture
@@ -179,6 +178,35 @@ def test_a_node_on_a_full_disk_uses_its_reserve(small: Cluster, count: int) -> N
         until(lambda: all((node.data / RESERVE_FILE).exists() for node in full), "each has its reserve again", small)
     small.await_ready()
     assert {len(pairs) for _, pairs in settled(small).values()} == {1}
+
+
+def test_a_minority_that_runs_out_of_space_stops_no_puts_and_returns(small: Cluster) -> None:
+    full, *others = small.nodes
+    with Client([node.endpoint for node in others], timeout=DURING_FAULTS) as client:
+        ballast = fill(full, 0)
+
+        def waits_for_space() -> bool:
+            despite_restarts(partial(client.put, "key", os.urandom(100_000)))  # It raises NoSpace.
+            return "this member waits until the disk" in full.output()
+
+        until(waits_for_space, "the member is down", small)
+        client.put("key", "last")
+    ballast.unlink()
+    small.await_ready()
+    assert {len(pairs) for _, pairs in settled(small).values()} == {1}
+
+
+@pytest.mark.skipif(CONSENSUS == "pbft", reason="its members keep several checkpoints")
+def test_the_first_disk_that_the_data_fills_recovers_after_deletions(tmp_path: Path) -> None:
+    """It has less space than the others, so it would run out before they are full."""
+    with on_disks(tmp_path, 3, 256 << 20) as cluster, Client(cluster.endpoints, timeout=DURING_FAULTS) as client:
+        first = cluster.nodes[0]
+        fill(first, free_bytes(first.data) - (30 << 20))
+        put_until_full(client)
+        revision = despite_restarts(partial(client.delete, "\0", "\0")).revision
+        until(partial(compacts, client, revision), "the history is compacted", cluster)
+        until(lambda: can_put(client) and free_bytes(first.data) > 128 << 20, "there is room", cluster)
+        assert "is full: make room there" not in first.output()
 
 
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="it needs four members")

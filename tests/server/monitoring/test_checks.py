@@ -18,6 +18,7 @@ from ostraka.dashboard.application import Dashboard
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
+from ostraka.node.basics.health import NodeHealth
 from ostraka.node.basics.metrics import NodeMetrics
 from ostraka.node.host_core import Problem
 from ostraka.server.basics.config import BackupSettings
@@ -47,7 +48,7 @@ class Checked:
         )
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
         self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__, groups={})
-        self.host.problems = self.problems
+        self.host.problems, self.host.health = self.problems, NodeHealth()
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = self.live_size = lambda: self.size

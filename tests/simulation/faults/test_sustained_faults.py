@@ -33,6 +33,10 @@ def test_a_follower_with_a_hung_disk_refuses_calls_and_is_reported():
     run("hung-disk:2")
 
 
+def test_a_leader_with_a_full_disk_stops_no_puts():
+    run("filled-disk")
+
+
 def test_a_node_stays_stalled_while_each_of_its_syncs_takes_long():
     conditions = []
 

@@ -24,9 +24,18 @@ class Condition(StrEnum):
     """The state of a node. It is degraded only in comparison: if all nodes are equally slow, all are healthy."""
 
     HEALTHY = "healthy"
-    SLOW_DISK = "slow disk"  # It gives up its leaderships, as in the next two states.
+    FULL_DISK = "full disk"  # The others can do without it. It gives up its leaderships, as in the next states.
+    SLOW_DISK = "slow disk"
     SLOW_PROCESS = "slow process"
     STALLED = "stalled"  # A write to its log does not end, so it also refuses calls.
+
+
+class DiskSpace(StrEnum):
+    """The free space of a node, as it tells the others. `server.tasks.disk_space` measures it."""
+
+    AMPLE = "ample"
+    LOW = "low"  # The node's own data has nearly filled the disk.
+    FULL = "full"
 
 
 @dataclass
@@ -41,6 +50,8 @@ class NodeHealth:
     def __init__(self) -> None:
         self.condition = Condition.HEALTHY
         self.is_stalled = False  # A copy for the path of each call.
+        self.disk_space = DiskSpace.AMPLE
+        self.is_full_and_dispensable = False  # See `server.tasks.space_quorums`.
         self.avoided: frozenset[NodeId] = frozenset()  # The nodes that are degraded, or were so lately. Also this one.
         # The silence after which each peer is suspected, unless only the election timeout applies to it.
         self.silence_thresholds: Final[dict[NodeId, Duration]] = {}

@@ -93,7 +93,7 @@ def problems(overview: Overview, unheard: Collection[NodeId] = ()) -> Iterator[F
         yield Finding("replicas", f"copies of buckets are missing, since {name} {state}", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
-        yield Finding("placement", what, "start or add a node, or delete data or a keyspace")
+        yield Finding("placement", what, "start or add a node, free space on a full disk, or delete data or a keyspace")
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
         yield Finding("placement", what, "check its disk, and that it reaches the peer URLs of all other nodes")

@@ -145,7 +145,8 @@ class _Plan:
         full = [node for node, view in self._nodes.items() if not view.free_bytes and view.contact is not Contact.DEAD]
         sources = [set(placement.source) for placement in self._overview.placements.groups.values()]
         needed = {node for source in sources if 2 * len(source.intersection(full)) >= len(source) for node in source}
-        return tuple([node for node in full if node in needed or any(self.blockers(node))])
+        alive = self._overview.alive(full)
+        return tuple([node for node in full if node in needed or (node in alive and any(self.blockers(node)))])
 
     def blockers(self, node: NodeId) -> list[str]:
         """For each replica of a node, and for its part of the buckets: the reason why it can't leave now, or ""."""

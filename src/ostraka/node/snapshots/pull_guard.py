@@ -1,6 +1,6 @@
 """The limits of a replica's pulls: a snapshot must fit on the disk, and must help. Otherwise the node says why.
 
-A pull never fills the disk, because the alarm NOSPACE of one lagging member would stop the puts of all.
+A pull never fills the disk, because that could stop the node, and all its other replicas with it.
 
 A source's refusal is not final. Its estimate may be far too high, since groups share files, and with PBFT it may lie.
 So a refused replica sometimes makes a *trial*: a pull that ignores estimates, and may take half of the free space.

@@ -27,6 +27,7 @@ from ostraka.api.monitoring import (
 )
 from ostraka.model.ids import Duration, Instant, NodeId
 from ostraka.node.basics.backlog import Pressure
+from ostraka.node.basics.health import DiskSpace
 from ostraka.node.group import Group
 from ostraka.server.basics.config import Retention
 
@@ -105,6 +106,7 @@ class NodeRecord:
 
     def __init__(self) -> None:
         self.health: Health | None = None
+        self.is_disk_full = False  # By its last report. It outlasts the link, since a full disk may stop the node.
         self.events: Final[dict[Event, None]] = {}  # An ordered set, as is `samples`.
         self.samples: Final[dict[Sample, None]] = {}
         self.loads: Sequence[Load] = ()
@@ -123,6 +125,8 @@ class NodeRecord:
 
     def add(self, report: Report) -> None:
         self.health = report.health or self.health
+        if report.health is not None:
+            self.is_disk_full = report.health.disk_space == DiskSpace.FULL
         self.details = report.details or self.details
         if report.findings is not None:
             self.findings = report.findings

@@ -13,6 +13,7 @@ from ostraka.backup.complete.series_time import IDLE_INTERVAL
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
+from ostraka.node.basics.health import DiskSpace
 from ostraka.node.host_core import Problem
 from ostraka.server.basics.config import BackupSettings
 from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
@@ -72,12 +73,14 @@ class Checks:
 
     def _space(self) -> Problems:
         member = self._member
+        if member.host.health.disk_space is DiskSpace.FULL:  # That has a finding of its own.
+            return
         advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         if "backup_disk" in member.host.problems:
             advice = f"give --backup-dir another disk; or {advice}"
         threshold = warning_threshold(member, self._process_stats.volume)
         if self._is_low("space disk", member.space.disk_headroom, threshold):
-            yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
+            yield "space disk", Problem("its disk is nearly full", f"enlarge it, or delete other files; or {advice}")
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
             yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")

@@ -22,7 +22,7 @@ from typing import Final
 from ostraka.errors import OstrakaError
 from ostraka.model import events
 from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
-from ostraka.node.basics.health import Condition
+from ostraka.node.basics.health import Condition, DiskSpace
 from ostraka.node.basics.metrics import Histogram
 from ostraka.node.group import Group
 from ostraka.server.basics.records import Answer, Question, Report
@@ -49,6 +49,7 @@ A time would not do, since it also passes while this process is paused.
 
 _EVENTS: Final = {
     Condition.HEALTHY: "{} is no longer much slower than the other nodes",
+    Condition.FULL_DISK: "{} gives up its leaderships: its disk is full, and the other nodes go on",
     Condition.SLOW_DISK: "{} gives up its leaderships: its disk is much slower than those of the other nodes",
     Condition.SLOW_PROCESS: "{} gives up its leaderships: its process waits much longer than the other nodes",
     Condition.STALLED: "{} refuses calls: its disk has stalled",
@@ -85,10 +86,12 @@ class HealthCheck:
         self._measure(now, next_due)
         if self._delays.is_suspect():
             self._compare(now)
-        elif self._asked or self._health.condition is not Condition.HEALTHY:
+        else:
             self._asked.clear()
             self._answers.clear()
-            self._enter(Condition.HEALTHY)
+            self._enter(self._condition_by_space())
+        if self._health.condition is Condition.FULL_DISK:
+            self._give_up_leaderships(now, self._with_space())
         for peer in self._peers.paused():
             self._health.avoid(peer, now)
         self._yield_if_cut_off(now)
@@ -103,9 +106,8 @@ class HealthCheck:
             self._ask(now, max(disk, process))
         self._answers = {peer: response for peer, response in self._answers.items() if response.asked_at in self._asked}
         self._enter(self._diagnose(now, disk > process))
-        if self._health.condition is not Condition.HEALTHY:
-            self._health.avoid(self._member.id, now)
-            self._give_up_leaderships(now)
+        if self._health.condition not in (Condition.HEALTHY, Condition.FULL_DISK):
+            self._give_up_leaderships(now, self._faster())
         elif disk:
             self._wait_for_disk()
 
@@ -142,6 +144,13 @@ class HealthCheck:
     def _faster(self) -> list[NodeId]:
         return sorted([peer for peer, response in self._answers.items() if response.is_faster])
 
+    def _with_space(self) -> list[NodeId]:
+        records = self._member.records.of.items()
+        return [peer for peer, record in records if record.health and record.health.disk_space == DiskSpace.AMPLE]
+
+    def _condition_by_space(self) -> Condition:
+        return Condition.FULL_DISK if self._health.is_full_and_dispensable else Condition.HEALTHY
+
     def is_dispensable(self, peers: Collection[NodeId]) -> bool:
         """True if most groups of this node have quorums among these peers."""
         groups = self._host.groups.values()
@@ -149,7 +158,7 @@ class HealthCheck:
 
     def _diagnose(self, now: Instant, is_disk: bool) -> Condition:
         if not self.is_dispensable(self._faster()):
-            return Condition.HEALTHY
+            return self._condition_by_space()
         if not is_disk:
             return Condition.SLOW_PROCESS
         # Only a quick write ends a stall. If any write did, a steadily slow disk would flap at each sync.
@@ -166,19 +175,21 @@ class HealthCheck:
     def _enter(self, condition: Condition) -> None:
         health, timeline = self._health, self._host.timeline
         if condition is not health.condition:
+            was_full = health.condition is Condition.FULL_DISK and condition is Condition.HEALTHY
             health.enter(condition)
-            text = _EVENTS[condition].format(timeline.name(self._member.id))
+            text = ("{} may lead again" if was_full else _EVENTS[condition]).format(timeline.name(self._member.id))
             timeline.record("health", text, condition is not Condition.HEALTHY)
             self._peers.send(Report(own_health(self._member)))
 
-    def _give_up_leaderships(self, now: Instant) -> None:
-        """Transfer this node's leaderships to faster voters.
+    def _give_up_leaderships(self, now: Instant, successors: list[NodeId]) -> None:
+        """Avoid this node, and transfer its leaderships to these nodes.
 
         PBFT can't: its backups replace a primary that they avoid.
         """
+        self._health.avoid(self._member.id, now)
         for group in self._host.groups.values():
             if group.role == "leader" and group.can_transfer_leadership:
-                self._transfer(group, _quorum_among(group, self._faster()), now)
+                self._transfer(group, _quorum_among(group, successors), now)
 
     def _yield_if_cut_off(self, now: Instant) -> None:
         """Give up the leaderships of placed groups while only other nodes reach the default group.

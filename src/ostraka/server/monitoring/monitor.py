@@ -5,6 +5,7 @@ Evidence: tests/server/monitoring/test_monitoring.py, tests/clusters/test_events
 
 from __future__ import annotations
 
+import errno
 import logging
 from collections.abc import Callable
 from typing import Final
@@ -15,6 +16,7 @@ from ostraka.api.findings import SETTLING_TIME, of_health
 from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Finding, Load, Sample
 from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
+from ostraka.node.basics.health import DiskSpace
 from ostraka.node.basics.metrics import Histogram
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.basics.config import ServerConfig
@@ -35,6 +37,7 @@ from ostraka.server.monitoring.shared_settings import shared_settings
 from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
 from ostraka.server.rpc.member import Member
+from ostraka.system.error_texts import mentions
 from ostraka.transport.peers.peer_network import PeerNetwork
 
 MAX_REMOVED: Final = 16  # Removed nodes whose records are kept.
@@ -90,6 +93,7 @@ class Monitor:
         self._host.timeline.record("process", start_text(name, is_script))
         self._member.group.on_role_changed += [self._peers.check_connections, self._changes.check_leader]
         self._member.fence.on_confirmed.append(lambda: self._peers.send(Report(own_health(self._member))))
+        self._host.links.on_link_up.append(self._greet)
         Task(self._host, self._tick, every=SECOND).start()
 
     def report_stop(self, reason: str) -> None:
@@ -98,7 +102,22 @@ class Monitor:
             self._host.attempt(self.check)
         text = f"{self._host.timeline.name(self._member.id)} stops" + (f": {reason}" if reason else " on request")
         self._add("process", text, bool(reason))  # The server logs the reason itself.
+        if mentions(reason, errno.ENOSPC):  # The disk may have filled since the last check.
+            self.report_space(DiskSpace.FULL)
         self._peers.send(Report(events=self._unsent))
+
+    def report_space(self, space: DiskSpace) -> None:
+        """Tell the others of a change at once. Nodes that fill together must not count on each other's space."""
+        if space is not self._host.health.disk_space:
+            self._host.health.disk_space = space
+            report = Report(own_health(self._member))
+            self._own.add(report)
+            self._peers.send(report)
+
+    def _greet(self, peer: NodeId) -> None:
+        """The same for a new link, since all nodes may have restarted on full disks."""
+        if self._host.health.disk_space is not DiskSpace.AMPLE:
+            self._peers.send_to({peer}, Report(own_health(self._member)))
 
     def check(self) -> None:
         """Record the changes of the state since the last check."""

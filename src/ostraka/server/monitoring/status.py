@@ -25,6 +25,9 @@ MAX_CLOCK_SKEW: Final = 2  # Seconds.
 MAX_SHOWN_KEY: Final = 100  # Bytes.
 
 _KIND_OF_KEY: Final = dict.fromkeys(("clone", "fork", "removed", "strangers", "suspension", "tear"), "history")
+_FULL_DISK: Final = Finding(
+    "full_disk", "its disk is full", "delete other files on that volume, or enlarge it; the node then catches up"
+)
 
 
 def own_health(member: Member) -> Health:
@@ -52,6 +55,7 @@ def own_health(member: Member) -> Health:
         tolerated_faults=group.max_faulty(len(group.meta.members.voters)),
         last_backup=member.host.metrics.last_backup,
         condition=member.host.health.condition.value,
+        disk_space=member.host.health.disk_space.value,
     )
 
 
@@ -119,6 +123,8 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
     records = [(node.name or name(node.id), member.records.of[node.id]) for node in nodes]
     for node, (where, record) in zip(nodes, records, strict=True):
         reported = own_problems(member) if node.id == member.id else record.details.problems if record.details else ()
+        if record.is_disk_full:
+            reported = (*reported, _FULL_DISK)
         if member.group.byzantine and node.id != member.id:
             reported = tuple([_as_claim(node, finding) for finding in reported])
         yield from [replace(finding, where=(where,)) for finding in reported]

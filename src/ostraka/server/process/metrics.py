@@ -146,7 +146,7 @@ class NodeCollector(Collector):
         yield _gauge("etcd_server_quota_backend_bytes", "Bytes that the table may take.", self.member.space.capacity())
         yield _gauge(
             "ostraka_members_without_space",
-            "Members without disk space: then puts are refused.",
+            "Members whose alarm NOSPACE stops puts.",
             len(self.member.space.full_members),
         )
         overview: DatabaseStatus | None = None if self.member.failed else self.member.query(ReadStatus())

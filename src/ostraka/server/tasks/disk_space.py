@@ -1,5 +1,7 @@
 """Monitoring of disk space: a member raises etcd's alarm NOSPACE when its disk is full, and clears it later.
 
+A full member raises none while the others can do without it: see `space_quorums`.
+
 The alarm is an entry in the log. While it is raised, all members refuse requests that need more space, so that
 deletions and compactions can still be written. Each member also keeps a reserve file without contents, in case another
 program fills its disk. The file grows with the data, and writes wait for that. A member deletes it if it starts on a
@@ -26,12 +28,15 @@ from typing import Final
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, SetAlarm, Sweep
 from ostraka.errors import OstrakaError, Overloaded
-from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.node.basics.health import DiskSpace
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
+from ostraka.server.monitoring.needed_space import SLACK, WARNING_SHARE
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.space_quorums import SpaceQuorums
 from ostraka.storage.disk import Post
 from ostraka.storage.log.log_directory import log_directory
 from ostraka.storage.log.retained import retained_files
@@ -131,6 +136,8 @@ class DiskSpaceMonitor:
         self._member: Final = member
         self._free: Final = free
         self._reserves: Final = reserves
+        self._quorums: Final = SpaceQuorums(member)
+        self.report_space: Callable[[DiskSpace], None] = lambda space: None  # Called after each check.
         self.on_checked: Final[list[Callable[[bool], None]]] = []  # Called with True if this node is full.
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
@@ -265,10 +272,17 @@ class DiskSpaceMonitor:
         if self._was_raised and not is_raised:  # A client may have cleared it.
             self._refused = 0, 0
         self._was_raised = is_raised
-        reason = self._why_full(is_raised)
-        member.space.free_for_puts = self._free_for_recovery() if reason else self._recovered_free
-        member.host.store.free_held_space(reason != "")
-        keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
+        health = member.host.health
+        disk_reason = self._why_disk_is_full(is_raised or health.is_full_and_dispensable)
+        self.report_space(DiskSpace.FULL if disk_reason else self._space_left(headroom))
+        health.is_full_and_dispensable = bool(disk_reason) and self._quorums.is_dispensable(is_raised)
+        # The reason to refuse puts.
+        reason = ("" if health.is_full_and_dispensable else disk_reason) or self._why_quota_is_full(is_raised)
+        is_full = bool(disk_reason or reason)
+        member.space.free_for_puts = self._free_for_recovery() if is_full else self._recovered_free
+        member.host.store.free_held_space(is_full)
+        # The planner moves data away from a node with little headroom, but stops puts only for one without any.
+        keyspaces.placer.reports.space = partial(self._space, 0 if reason else 1 if is_full else headroom)
         if member.space.quota:
             keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
         if not keyspaces.is_member:
@@ -278,7 +292,7 @@ class DiskSpaceMonitor:
             full = (member.id,) if reason and not is_raised else ()
         member.space.note_disk(headroom, full)
         is_low = self._free() < self._recovered_free + self._reserve
-        self._must_return_space = self._must_return_space or reason != "" or is_low
+        self._must_return_space = self._must_return_space or is_full or is_low
         self._note_removals()
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
         if is_urgent and overview.is_sweeping:
@@ -288,13 +302,22 @@ class DiskSpaceMonitor:
             if compacted != self._compacted and not is_sweeping:
                 spawn(member.host, self._return_space(compacted))
         for checked in self.on_checked:
-            checked(reason != "")
+            checked(is_full)
         self._keep_reserve()
         if member.group.snapshots.guard.lacks_space:
             if is_raised or self._has_proposed:
-                spawn(member.host, self._withdraw_alarm(), key="space alarm")
+                spawn(member.host, self._withdraw_alarm(member.id), key="space alarm")
         elif bool(reason) != is_raised:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
+        for node in overview.full_members if member.group.role == "leader" else ():
+            if self._quorums.is_down_and_dispensable(node) and not self.missing_in_quota():
+                spawn(member.host, self._withdraw_alarm(node), key=("space alarm", node))
+
+    def _space_left(self, headroom: int) -> DiskSpace:
+        """LOW if the data would soon fill this disk, too. Then a full node must not count on this one."""
+        slack = 1 if self._member.host.health.disk_space is DiskSpace.AMPLE else SLACK
+        is_low = headroom < slack * WARNING_SHARE * self._member.space.state_size()
+        return DiskSpace.LOW if is_low else DiskSpace.AMPLE
 
     def _keep_reserve(self) -> None:
         """Let the reserve follow the data while puts are accepted. A missing one needs space for its maximum size."""
@@ -321,14 +344,17 @@ class DiskSpaceMonitor:
                 self.return_space()
 
     def _change_alarm(self, reason: str) -> Waits[None]:
-        log.warning("%s", reason or "there is disk space again: puts are accepted")
+        log.warning("%s", reason or "enough members have space again: this one withdraws its alarm")
         self._has_proposed = bool(reason)
         yield proposal(self._member.group, Alarm(self._member.id, bool(reason)))
         self._task.wake()
 
-    def _withdraw_alarm(self) -> Waits[None]:
-        """A member that can't catch up stores no puts, so they need not stop. It never sees the result, and repeats."""
-        yield proposal(self._member.group, Alarm(self._member.id, False))
+    def _withdraw_alarm(self, node: NodeId) -> Waits[None]:
+        """A member that is down or can't catch up stores no puts, so they need not stop.
+
+        One that can't catch up never sees the result of its own proposal, and repeats it.
+        """
+        yield proposal(self._member.group, Alarm(node, False))
 
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its headroom."""
@@ -370,15 +396,19 @@ class DiskSpaceMonitor:
         finally:
             self._rewrites -= 1
 
-    def _why_full(self, was_full: bool) -> str:
-        """The reason why there is no space, or "". `was_full`: there was none before."""
+    def _why_disk_is_full(self, was_full: bool) -> str:
+        """The reason why the disk has no space, or "". `was_full`: there was none before."""
         # Lent space returns in a moment, since its backups were just aborted. Until then, flushes must still fit.
         free = min(self._free_after_backups(), self._free() + self.min_free // 2)
-        quota = self._member.space.quota
         needed = self._free_for_recovery() if was_full else self.min_free
-        if free < needed:
-            recovered = max(self._recovered_free, needed) >> 20
-            return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"
+        if free >= needed:
+            return ""
+        recovered = max(self._recovered_free, needed) >> 20
+        return f"the disk has {max(free, 0) >> 20} MiB left: puts are refused until it has {recovered} MiB"
+
+    def _why_quota_is_full(self, was_full: bool) -> str:
+        """The same for the quota."""
+        quota = self._member.space.quota
         used = self._measure_quota() if quota else 0
         requested = self._refused[0]
         if used + requested > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):

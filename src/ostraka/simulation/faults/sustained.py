@@ -8,6 +8,7 @@ group which leads most other groups. 1: any node.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import ClassVar, Final
@@ -97,6 +98,18 @@ class StutteringDisk(SustainedFault):
         self.repeat(world, self.period, hang)
 
 
+class FilledDisk(SustainedFault):
+    name = "another program fills a disk"
+
+    def inject_at(self, world: Simulation, node: NodeId) -> None:
+        world.members[node].low_space_until = sys.maxsize
+
+    def end(self, world: Simulation) -> None:
+        super().end(world)
+        for node in self.victims:
+            world.members[node].low_space_until = world.now
+
+
 class StutteringNode(SustainedFault):
     name = "a process pauses for 3 s of every 5"
 
@@ -173,7 +186,7 @@ class ThrottledNodes(ThrottledNode):
 
 
 SUSTAINED_FAULTS: Final[tuple[type[SustainedFault], ...]] = (
-    *(HungDisk, SickDisk, StutteringDisk, StutteringNode, ThrottledNode, ThinLink),
+    *(HungDisk, SickDisk, StutteringDisk, FilledDisk, StutteringNode, ThrottledNode, ThinLink),
     *(SickDisks, StutteringDisks, StutteringNodes, ThrottledNodes, ThinLinks),
 )
 """The faults from which the workload `service` draws one."""

@@ -6,8 +6,10 @@ import argparse
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
+from ostraka.api import etcd
 from ostraka.cli.connection import open_client
 from ostraka.cli.exit_codes import DONE, print_error
 from ostraka.cli.printing import Cell, Exact, as_dict, key_cell, print_as
@@ -40,14 +42,17 @@ def send_request(
     """Make a call, and print the reply in the chosen format. Returns the exit code.
 
     `path`: the gRPC method. `plain`: makes the lines to print if no format is chosen. The call has the options of
-    `add_consistency_options` if the command has them.
+    `add_consistency_options` if the command has them. A write of keys has a session, so it is retried safely.
     """
     level = getattr(options, "level", None)
     metadata = () if level is None else tuple(level.metadata())
     try:
         with open_client(options) as client:
             try:
-                reply = call_when_ready(client, path, request, options.timeout, metadata)
+                if _writes_keys(request):
+                    reply = _when_ready(partial(client._write_last, path, request), options.timeout)
+                else:
+                    reply = call_when_ready(client, path, request, options.timeout, metadata)
             except NotExecuted as refusal:
                 if goal is None or (reply := _reply_if_reached(goal, client, refusal)) is None:
                     raise
@@ -57,6 +62,13 @@ def send_request(
         return print_error(error)
     print_reply(options, reply, plain, table)
     return DONE
+
+
+def _writes_keys(request: Any) -> bool:
+    if isinstance(request, etcd.TxnRequest):
+        operations = (*request.success, *request.failure)
+        return any(_writes_keys(part) for operation in operations for _, part in operation.ListFields())
+    return isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest)
 
 
 def _reply_if_reached(goal: Goal, client: Client, refusal: NotExecuted) -> Any:
@@ -70,10 +82,14 @@ def _reply_if_reached(goal: Goal, client: Client, refusal: NotExecuted) -> Any:
 
 def call_when_ready(client: Client, path: str, request: Any, timeout: float, metadata: Metadata = ()) -> Any:
     """Make a call, and return its reply. Retries until the timeout if no server can be reached. Raises OstrakaError."""
+    return _when_ready(lambda seconds: client.call(path, request, seconds, metadata), timeout)
+
+
+def _when_ready(call: Callable[[float], Any], timeout: float) -> Any:
     deadline = time.monotonic() + timeout
     while True:
         try:
-            return client.call(path, request, max(deadline - time.monotonic(), RECONNECT_PAUSE), metadata)
+            return call(max(deadline - time.monotonic(), RECONNECT_PAUSE))
         except Unavailable as error:  # The request was not sent, so a retry is safe. The server may still be starting.
             # A node that bootstraps its cluster closes the connections that it had while it waited.
             is_persistent = isinstance(error, TlsError) and CLOSED_IN_HANDSHAKE not in str(error)

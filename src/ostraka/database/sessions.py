@@ -8,13 +8,14 @@ Evidence: tests/database/test_sessions.py.
 
 A session's requests are numbered from 1. `acked` is the number up to which the client has received all replies.
 
-Since command version 19, sessions are *timed*, and have two more rules:
+Since command version 19, sessions are *timed*, and have three more rules:
 
 - A reply is *dropped* if its session is idle, or needs the space. Its number stays, so the floor need not rise above
   requests that are on their way. A retry learns that the reply is lost.
 - Clones of a process share a session, and have different tags in their numbers: see `model.request_numbers`. Each
   position executes only one request. The others get `POSITION_TAKEN`, also long after the floor has passed them. That
   is true because a number is forgotten only with a proof that its own sender has ended it, or else counts as doubtful.
+- A *brief* session serves one command of a script. Brief ones have a limit of their own, so that they evict each other.
 
 Rows: `s` and the session's id hold a `Session`; `r`, the id and a number hold a reply, or a `ReplyToUser`. If there are
 too many sessions, the least recently used one is evicted. Only the log decides which one that is, so it is the same on
@@ -39,6 +40,8 @@ from ostraka.model.request_numbers import END_OF_POSITION, POSITION_SHIFT, TAG_M
 from ostraka.model.requests import KEY_BYTES, Request
 
 MAX_SESSIONS: Final = 10_000
+MAX_BRIEF_SESSIONS = 1000
+BRIEF_NONCE: Final = 1 << 63  # From this nonce on, a timed session is brief.
 MAX_REPLIES: Final = 256  # Maximum number of stored replies of one session.
 MAX_REPLY_BYTES: Final = 1 << 20  # Maximum size of one session's stored replies. A single reply may be larger.
 SMALL_REPLY_BYTES: Final = MAX_REPLY_BYTES // MAX_REPLIES
@@ -69,6 +72,7 @@ class Session(msgspec.Struct, array_like=True):
     used_at: ClusterTime | None = None  # The time of the last request; None: the session is not timed.
     positions: dict[int, int] = {}  # The tagged numbers in `replies`, by their positions.
     doubtful: tuple[int, int] | None = None  # The lowest and the highest number that was forgotten without a proof.
+    is_brief: bool = False
 
 
 _decode: Callable[[bytes], Session] = msgspec.msgpack.Decoder(Session).decode
@@ -115,6 +119,7 @@ class Sessions:
         stored = table.scan(*layout.span(layout.SESSIONS))
         rows = [(int.from_bytes(key[1:], "big"), _decode(row)) for key, row in stored]
         self._by_client = dict(sorted(rows, key=lambda row: row[1].last_used))
+        self._brief: Final = {client for client, session in rows if session.is_brief}
         self._changed: dict[int, None] = {}
         self.now: ClusterTime = 0  # The time of the current entry: see `time_at`.
         self.reply_bytes = sum([session.size for session in self._by_client.values()])
@@ -134,7 +139,13 @@ class Sessions:
         client = _id_of(_encode((nonce, index, position)))
         if client == 0 or client in self._by_client:
             return error_messages.SESSION_ID_TAKEN
-        self._add(client, Session((index, position), key=key, used_at=self.now if is_timed else None))
+        session = Session((index, position), key=key, used_at=self.now if is_timed else None)
+        if is_timed and nonce >= BRIEF_NONCE:
+            if len(self._brief) >= MAX_BRIEF_SESSIONS:
+                self._end(min([(self._by_client[other].last_used, other) for other in self._brief])[1])
+            session.is_brief = True
+            self._brief.add(client)
+        self._add(client, session)
         return client
 
     def open(self, key: bytes, request: bytes, index: Index, position: int, is_timed: bool) -> int:
@@ -357,6 +368,7 @@ class Sessions:
 
     def _end(self, client: int) -> None:
         session = self._by_client.pop(client)
+        self._brief.discard(client)
         for number in list(session.replies):
             self._discard_reply(client, session, number)
         self._table.delete(row_key(client))

@@ -5,9 +5,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.replies import Replies
+from ostraka.client.kv import PUT
 from ostraka.errors import OutcomeUnknown
 from tests.virtual.cluster import virtual_cluster
 
@@ -85,3 +87,16 @@ def test_a_cancelled_write_does_not_replace_a_later_one(cluster, signed, count):
                 assert (await client.get("k")).value == b"new", (old, new)
 
     asyncio.run(program())
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_command_leaves_no_session_of_its_own(cluster, signed, count):
+    async def program():
+        async with gateways(cluster, count) as endpoints:
+            for _ in range(4):
+                async with AsyncClient(endpoints) as client:
+                    await client._write_last(PUT, etcd.PutRequest(key=b"k"), None)
+
+    asyncio.run(program())
+    assert 0 < len({request.client for _, request in signed} - {0}) <= count
+    assert sum(not request.client for _, request in signed) <= count, "each gateway opens only its own session"

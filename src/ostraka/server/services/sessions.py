@@ -8,6 +8,7 @@ from __future__ import annotations
 from ostraka.api import etcd
 from ostraka.api.packing import varint
 from ostraka.database.commands import Failure, RegisterSession, SessionBegun
+from ostraka.database.sessions import BRIEF_NONCE
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import Result, Steps
@@ -21,5 +22,6 @@ class Sessions:
 
     def begin(self, rpc: Rpc, request: etcd.RegisterRequest) -> Steps[Result]:
         """Begin a session. A repeated call begins another one, which does no harm."""
-        done: SessionBegun | Failure = yield from rpc.keyspace.execute(rpc, RegisterSession(request.nonce))
+        nonce = request.nonce % BRIEF_NONCE + (BRIEF_NONCE if request.is_brief else 0)
+        done: SessionBegun | Failure = yield from rpc.keyspace.execute(rpc, RegisterSession(nonce))
         return done if isinstance(done, Failure) else rpc.keyspace.packer.header(0) + b"\x10" + varint(done.client)

@@ -97,6 +97,21 @@ def test_too_many_previous_keys_are_refused_before_the_deletion(world, where, mo
 
 
 @pytest.mark.parametrize("where", [{}])
+def test_in_a_session_too_many_previous_keys_are_refused_outside_the_log_unless_it_is_a_retry(world, monkeypatch):
+    """In the log, each member would measure them in one turn."""
+    monkeypatch.setattr(results, "MAX_RESULT_BYTES", 50_000)
+    metadata = in_session(world, {})
+    applied = world.group.applied
+    assert world.end(KV + "DeleteRange", WITH_PREVIOUS, **metadata)[1] == RESULTS_TOO_LARGE.message
+    assert world.group.applied == applied
+
+    request = etcd.DeleteRangeRequest(key=b"z", range_end=b"zz", prev_kv=True)
+    first = world.decided(KV + "DeleteRange", request, **metadata)
+    world.execute(*[c.Put(b"z%d" % number, bytes(30_000)) for number in range(2)])
+    assert world.decided(KV + "DeleteRange", request, **metadata) == first
+
+
+@pytest.mark.parametrize("where", [{}])
 def test_a_compaction_during_the_steps_loses_no_previous_key(world):
     outcomes = world.call(KV + "DeleteRange", WITH_PREVIOUS)
     world.clock.run()

@@ -108,7 +108,7 @@ class DefaultKV(KeyspaceKV):
             rpc.call.reply_trailers = self._levels.token_trailers
         if not isinstance(command, Put):
             if wants_previous_ranges(command):
-                return self._write_with_previous(rpc, command, expected)
+                return self._write_with_previous(rpc, command, request, expected)
             if isinstance(command, Txn) and _joins_waiters(command) and not rpc.member.group.byzantine:
                 return self._write_then_read(rpc, command, request.client != 0)
         propose_write(rpc, self._reservations, command, request, expected)
@@ -140,8 +140,10 @@ class DefaultKV(KeyspaceKV):
             done = replace(done, responses=(*done.responses, replace(result, revision=done.revision)))
         return response_of(self._member.packer, done)
 
-    def _write_with_previous(self, rpc: Rpc, command: DeleteRange | Txn, expected: type) -> Steps[Result]:
-        proposed = yield from deletions.without_large_results(rpc, command)
+    def _write_with_previous(
+        self, rpc: Rpc, command: DeleteRange | Txn, request: Request, expected: type
+    ) -> Steps[Result]:
+        proposed = yield from deletions.without_large_results(rpc, command, request)
         encoded: bytes = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
         yield StopTimeout()
         reply: Any = decode_reply(encoded)

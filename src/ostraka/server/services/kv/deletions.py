@@ -30,10 +30,12 @@ from ostraka.database.error_messages import RESULTS_OMITTED, RESULTS_TOO_LARGE
 from ostraka.database.features import Feature
 from ostraka.database.ranges.listing import size_of
 from ostraka.database.ranges.pages import PageReader
+from ostraka.database.sessions import ReadSessions
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import TableView
+from ostraka.model.requests import Request
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.commands import feature_refusal
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Steps, StopTimeout
@@ -72,8 +74,8 @@ def packed(packer: Packer, done: DeleteDone | TxnDone) -> Steps[bytes]:
     return response_in_steps(packer, done, Pause(PAGE_PAUSE))
 
 
-def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
-    """The command to propose. If its results may exceed their limit, it is refused here or in the log."""
+def without_large_results(rpc: Rpc, command: DeleteRange | Txn, request: Request) -> Steps[Any]:
+    """The command to propose for a request. If its results may exceed their limit, it is refused here or in the log."""
     member, deletions = rpc.member, [deletion for deletion in separate_deletions(command) if deletion.prev_kv]
     is_permitted = not member.access.enabled or member.access.command_refusal(rpc.call, command) is None
     if not is_permitted or feature_refusal(member, Feature.MEASURED_DELETIONS):
@@ -81,12 +83,14 @@ def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
     size, is_large = yield from _measure(rpc, deletions)
     if size <= results.MAX_RESULT_BYTES:
         return _without_previous(command, deletions) if is_large else command
-    if isinstance(command, DeleteRange) and "ostraka-client" not in rpc.call.head.metadata:
+    if isinstance(command, DeleteRange):
         yield ReadIndex()
         yield StopTimeout()
-        if (yield from _measure(rpc, deletions))[0] > results.MAX_RESULT_BYTES:
+        size, _ = yield from _measure(rpc, deletions)
+        is_new = not request.client or member.read(ReadSessions()).is_new(request.client, request.number)
+        if size > results.MAX_RESULT_BYTES and is_new:
             raise CallRefused(RESULTS_TOO_LARGE)
-    return command  # Only the log knows the branch, and whether a session has executed the request before.
+    return command  # Only the log knows the branch, and the reply that a session has stored.
 
 
 def _measure(rpc: Rpc, deletions: list[DeleteRange]) -> Steps[tuple[int, bool]]:

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from ostraka.api import etcd
+from ostraka.client.connections.denials import describe_denial
 from ostraka.client.kv import PUT
 from ostraka.client.session import REGISTER
 from ostraka.database import sessions
@@ -80,3 +81,7 @@ def test_many_commands_evict_no_session_of_another_client(tmp_path, keyspace, mo
                 cluster.start()
         metadata = ("ostraka-client", str(session)), ("ostraka-request", "1"), ("ostraka-acked", "0")
         assert client.call(PUT, etcd.PutRequest(key=b"k", prev_kv=True), metadata=metadata).prev_kv.value == b"4"
+
+
+def test_a_denied_session_is_explained_by_the_keyspace():
+    assert describe_denial(REGISTER, etcd.RegisterRequest(), "orders")[0] == "any key in the keyspace 'orders'"

@@ -43,6 +43,8 @@ def describe_denial(path: str, request: Any, keyspace: str) -> tuple[str, str]:
         )
     if lease := getattr(request, "ID", 0):
         keys = f" of the lease {lease:x} with its keys"
+    if path == "/ostraka.v1.Sessions/Register":  # The caller knows only of the write that needs the session.
+        method = "any key"
     if keyspace not in ("", "default"):
         return f"{method}{keys} in the keyspace {keyspace!r}", f"grant it with {GRANT.format(' --keyspace')}"
     return method + keys, f"grant it with {GRANT.format('')}"

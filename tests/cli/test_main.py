@@ -64,7 +64,7 @@ def test_the_exit_code_tells_whether_the_request_was_executed(monkeypatch, error
     def call(*arguments: object) -> None:
         raise error
 
-    monkeypatch.setattr("ostraka.client.Client.call", call)
+    monkeypatch.setattr("ostraka.client.Client._write_last", call)
     monkeypatch.setattr("os.dup2", lambda *files: None)
     assert main(["put", "k", "v"]) == code
 
@@ -177,8 +177,10 @@ def test_on_a_hanging_server_a_write_has_an_unknown_outcome_and_a_read_fails(vir
     with socket.create_server(("127.0.0.1", 0)) as server:
         threading.Thread(target=greet_and_hang).start()  # It ends with the virtual time.
         options = ["--endpoints", f"127.0.0.1:{server.getsockname()[1]}", "--timeout", "2"]
-        assert main(["put", *options, "k", "v"]) == 3
+        assert main(["compaction", *options, "1"]) == 3
         assert "it may have been executed or not" in capsys.readouterr().err
+        assert main(["put", *options, "k", "v"]) == 1  # It waits for its session.
+        assert "the write was not sent" in capsys.readouterr().err
         assert main(["get", *options, "k"]) == 1
         assert "no answer in time" in capsys.readouterr().err
 

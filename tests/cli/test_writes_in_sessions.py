@@ -45,6 +45,12 @@ def test_each_command_that_writes_has_a_session(run, monkeypatch):
     assert len(replies) == 3
 
 
+def test_a_write_without_an_answer_has_an_unknown_outcome(run, monkeypatch):
+    monkeypatch.setattr("ostraka.server.services.kv.default.propose_write", lambda *arguments: None)
+    code, shown = run("put", "k", "v", "--timeout=1s")
+    assert code == 3 and "it may have been executed or not" in shown
+
+
 def test_a_txn_that_only_reads_needs_no_majority(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         survivor, other = cluster.found(2)

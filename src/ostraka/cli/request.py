@@ -66,8 +66,9 @@ def send_request(
 
 def _writes_keys(request: Any) -> bool:
     if isinstance(request, etcd.TxnRequest):
-        operations = (*request.success, *request.failure)
-        return any(_writes_keys(part) for operation in operations for _, part in operation.ListFields())
+        for operation in (*request.success, *request.failure):
+            if (kind := operation.WhichOneof("request")) and _writes_keys(getattr(operation, kind)):
+                return True
     return isinstance(request, etcd.PutRequest | etcd.DeleteRangeRequest)
 
 

@@ -127,17 +127,17 @@ def test_doctor_reports_a_full_and_a_hung_disk_and_the_member_goes_on(tmp_path, 
     with virtual_cluster(tmp_path) as cluster:
         [node] = cluster.found(1, f"--audit-log={path}")
         for _ in range(3):
-            cluster.run("put", "a", "1")
+            cluster.run("put", "a", "1")  # It has two lines: one for its session, and one for the write.
         until(lambda: "lines are dropped: No space left" in finding())
         state = "repaired"
         until(lambda: "has lately dropped lines" in finding())
-        assert [each["dropped"] for each in lines(path)] == [3] == [node.server.member.audit.dropped]
+        assert [each["dropped"] for each in lines(path)] == [6] == [node.server.member.audit.dropped]
         until(lambda: not finding())
         state = "hung"
         cluster.run("put", "a", "2")
         until(lambda: "hangs" in finding())
         cluster.run("put", "a", "3")
-        assert node.stop() == 0 and "may lack its last 2 lines" in node.output()
+        assert node.stop() == 0 and "may lack its last 4 lines" in node.output()
 
 
 @pytest.mark.slow

@@ -72,6 +72,15 @@ def large_results(log):
     log.do(c.DeleteRange(b"deleted/", b"deleted0"), c.LeaseRevoke(1), c.Sweep(), c.Compact(3), c.Compact(4))
 
 
+@script(since=c.VERSION_18)
+def idle_session(log):
+    """A session keeps its reply until the cluster knows the command that drops it."""
+    log.upgrade()
+    log.do(c.Put(b"a", bytes(1000)))
+    log.send(c.DeleteRange(b"a", b"", True), session=log.session())
+    log.do(c.DropReplies(1000 * SECOND, 1000 * SECOND))
+
+
 @script(since=Feature.RESULT_LIMITS.version)
 def long_reads(log):
     """Reads that reach the limit of rows only if their last range is read row by row."""

@@ -61,6 +61,7 @@ SUSPENDED: Final = "this node has suspended its service"
 NO_NEWER_STATE: Final = "this member can't get a newer state"
 NUMBER_USED: Final = "the session has used this ostraka-request for another method"  # A fence has succeeded.
 COMMIT_NEEDS_SESSION: Final = "a commit in the default one needs a session"  # The commit's id needs no fence.
+RESULT_LOST: Final = "the transaction was executed, but its last read could not be answered: read the data again"
 NO_SESSIONS_YET: Final = "a sharded keyspace has leases, locks and sessions once all members are upgraded"
 NO_KEYSPACE: Final = "there is no sharded keyspace"
 NO_BUCKET: Final = "there is no bucket"

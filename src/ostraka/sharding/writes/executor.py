@@ -32,6 +32,7 @@ from ostraka.errors import (
     OutcomeUnknown,
 )
 from ostraka.model.ids import GroupId
+from ostraka.model.refusal_texts import RESULT_LOST
 from ostraka.sharding.commands import (
     ABORTED,
     Answered,
@@ -60,7 +61,8 @@ from ostraka.sharding.writes.attempts import Attempts, with_capacity_for
 from ostraka.sharding.writes.evaluation import Evaluation
 from ostraka.sharding.writes.small_ranges import ticket_with_ranges
 
-RESULT_LOST: Final = "the transaction was executed, but its last read could not be answered: read the data again"
+READ_INTERRUPTED: Final = "the transaction was executed, but this node has failed to answer its last read"
+"""A retry in the same session may still get the result. After `RESULT_LOST`, none can."""
 
 
 class Executor:
@@ -111,7 +113,7 @@ class Executor:
             try:
                 result = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
             except NotExecuted:
-                raise OutcomeUnknown(RESULT_LOST) from None
+                raise OutcomeUnknown(READ_INTERRUPTED) from None
             if isinstance(result, Failure):
                 raise OutcomeUnknown(RESULT_LOST)
             responses.append(replace(result, revision=done.revision))

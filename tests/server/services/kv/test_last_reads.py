@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from ostraka.api import etcd
+from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.client.given_up_writes import no_change
 from ostraka.database.commands import COMMAND_VERSION, decode_reply
 from ostraka.database.features import Feature
 from ostraka.database.sessions import Sessions
+from ostraka.errors import OutcomeUnknown
 from ostraka.transport.http2.errors import Status
 from tests.server.sharded import ORDERS, ShardedWorld
 from tests.server.users import READWRITE, administer, enable, log_in
@@ -70,7 +72,9 @@ def test_a_retry_after_a_compaction_says_that_it_was_executed(where, options):
     world.decided(KV + "Txn", put_and_read(options), **session)
     world.decided(KV + "Compact", etcd.CompactionRequest(revision=put(world, b"a/later", where)), **where)
     outcome = world.finish(world.call(KV + "Txn", put_and_read(options), **session))
-    assert outcome.status == Status.UNAVAILABLE and "was executed" in repr(outcome)
+    error = error_of("n1", outcome, writes=True)
+    assert outcome.status == Status.UNAVAILABLE and "was executed" in str(error)
+    assert isinstance(error, OutcomeUnknown) and not is_retryable(error)  # Each further retry would end the same way.
 
 
 @each_kind

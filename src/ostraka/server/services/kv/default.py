@@ -45,6 +45,7 @@ from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model import refusal_texts
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
+from ostraka.model.refusal_texts import RESULT_LOST
 from ostraka.model.requests import Request
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, has_unread_reply, note_long_reply
@@ -59,7 +60,7 @@ from ostraka.server.services.kv import deletions
 from ostraka.server.services.kv.levels import Levels
 from ostraka.server.services.kv.ranges import answer_range, answer_txn, stream_range
 from ostraka.server.tasks.sweeper import add_sweeps
-from ostraka.sharding.writes.executor import RESULT_LOST
+from ostraka.sharding.writes.executor import READ_INTERRUPTED
 from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply
 from ostraka.transport.http2.errors import Status
@@ -136,7 +137,7 @@ class DefaultKV(KeyspaceKV):
             result = self._member.query(replace(query, revision=done.revision))
             if not isinstance(result, RangeDone):
                 # The member has failed, or the revision is compacted already.
-                raise CallRefused(TIMED_OUT, RESULT_LOST)
+                raise CallRefused(TIMED_OUT, READ_INTERRUPTED if result is None else RESULT_LOST)
             done = replace(done, responses=(*done.responses, replace(result, revision=done.revision)))
         return response_of(self._member.packer, done)
 

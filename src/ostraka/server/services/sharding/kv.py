@@ -34,6 +34,7 @@ from ostraka.database.txn import wants_previous_ranges
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
+from ostraka.model.refusal_texts import RESULT_LOST
 from ostraka.node.sharding.read_rounds import ReadRounds, Round
 from ostraka.node.sharding.routes import MUST_WAIT, Done
 from ostraka.server.rpc.admission.payer import CallPayer, NoSlot
@@ -56,7 +57,7 @@ from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_si
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
 from ostraka.sharding.tickets import Ticket
-from ostraka.sharding.writes.executor import RESULT_LOST, missing_reads
+from ostraka.sharding.writes.executor import missing_reads
 from ostraka.translation.operations import txn_of
 from ostraka.translation.refusals import TIMED_OUT
 

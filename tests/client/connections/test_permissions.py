@@ -217,7 +217,9 @@ def test_commands_name_the_key_or_bucket(root, endpoint, capsys):
             ("watch k", "Watch 'k'"),
             ("lock reports", "'reports/"),
             ("elect chief me", "'chief/"),
-            ("put k v --keyspace sharded", "Put 'k' in the keyspace 'sharded'"),
+            ("put k v", "Put 'k', so"),
+            ("get k --keyspace sharded", "Range 'k' in the keyspace 'sharded'"),
+            ("put k v --keyspace sharded", "for any key in the keyspace 'sharded'"),  # It gets no session there.
             (f"lease revoke {lease.id:x}", f"the lease {lease.id:x} with its keys"),
             (f"lease keep-alive {lease.id:x}", f"the lease {lease.id:x} with its keys"),
             (

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -194,6 +195,19 @@ def test_a_minority_that_runs_out_of_space_stops_no_puts_and_returns(small: Clus
     ballast.unlink()
     small.await_ready()
     assert {len(pairs) for _, pairs in settled(small).values()} == {1}
+
+
+@pytest.mark.skipif(CONSENSUS == "pbft", reason="it needs four members")
+def test_a_member_that_waits_for_space_stops_at_sigterm(tmp_path: Path) -> None:
+    with on_disks(tmp_path, 1, SIZE) as cluster:
+        [node] = cluster.nodes
+        node.kill()
+        (node.data / RESERVE_FILE).unlink()
+        fill(node, 0)
+        cluster.launch(node)
+        until(lambda: "this member waits until the disk" in node.output(), "it waits", cluster)
+        node.signal(signal.SIGTERM)
+        assert node.process is not None and node.process.wait(MAX_WAIT) == 0
 
 
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="its members keep several checkpoints")

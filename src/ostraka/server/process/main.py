@@ -82,6 +82,8 @@ def _serve_or_restart(
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         code = runner.run(_serve(config, make_dashboard, join))
     if code == RESTART_AFTER_FULL_DISK and config.process == 1:  # The first process restarts the others.
+        for number in stop_signals():  # The closed loop may have left handlers that do nothing.
+            signal.signal(number, lambda *_: sys.exit(0))
         time.sleep(RESTART_DELAY)
         for directory in config.directories:
             disk_space.wait_for_space(directory, SystemdNotifier().sleep)

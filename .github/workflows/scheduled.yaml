@@ -45,7 +45,7 @@ jobs:
           go-version-file: benchmarks/load/go.mod
           cache: false
       - if: matrix.target == 'release-check'
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: .ci/run ${{ matrix.target }}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 from ostraka.api import etcd
@@ -16,6 +17,19 @@ Handler = Callable[[ServerCall, bytes], None]
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 COMMIT, RESERVE = "/ostraka.v1.Transactions/Commit", "/ostraka.v1.Transactions/Reserve"
 KEYSPACES = "/ostraka.v1.Keyspaces/List"
+
+
+class EachMessage:
+    """A stream whose messages go to a handler."""
+
+    def __init__(self, handler: Handler, call: ServerCall) -> None:
+        self.on_message = partial(handler, call)
+
+    on_half_close = on_cancel = on_drained = lambda self: None
+
+
+def each_message(handler: Handler) -> Callable[[ServerCall], EachMessage]:
+    return partial(EachMessage, handler)
 
 
 class Server:

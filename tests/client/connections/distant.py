@@ -4,7 +4,7 @@ import asyncio
 
 from ostraka.api import etcd
 from ostraka.client.lease import GRANT, KEEP_ALIVE, REVOKE
-from tests.client.scripted import Server, found, header, put_done
+from tests.client.scripted import Server, each_message, found, header, put_done
 
 
 class Distant(Server):
@@ -15,7 +15,7 @@ class Distant(Server):
         self.round_trip, self.work, self.probe = round_trip, work, self.later(put_done)
         self.router.unary("/grpc.health.v1.Health/Check", self.later(put_done, works=False))
         lease = etcd.LeaseKeepAliveResponse(TTL=5).SerializeToString()
-        self.router.unary(KEEP_ALIVE, self.later(lambda call, message: call.reply(lease)))
+        self.router.stream(KEEP_ALIVE, each_message(self.later(lambda call, message: call.reply(lease))))
         for path in (GRANT, REVOKE):
             self.router.unary(path, lambda call, message: call.reply(lease))
 

@@ -14,7 +14,7 @@ from ostraka.client.watch import WATCH
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.transport import resolver
 from tests.client.connections.distant import Watching
-from tests.client.scripted import NO_LEADER, Connection
+from tests.client.scripted import NO_LEADER, Connection, each_message
 
 
 def clock():
@@ -104,7 +104,7 @@ async def test_a_lease_leaves_a_server_that_is_cut_off_from_its_cluster(refuses)
         if refuses:
             first.probe = NO_LEADER
             del first.router.routes[KEEP_ALIVE]
-            first.router.unary(KEEP_ALIVE, NO_LEADER)
+            first.router.stream(KEEP_ALIVE, each_message(NO_LEADER))
         assert not await held.lost.wait(20)
 
 

@@ -13,7 +13,7 @@ from ostraka.client.lease import GRANT, KEEP_ALIVE, REVOKE
 from ostraka.errors import LeaseExists, LeaseNotFound, NotExecuted, OutcomeUnknown
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
-from tests.client.scripted import Server, after, fails
+from tests.client.scripted import Server, after, each_message, fails
 
 TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
 
@@ -87,8 +87,8 @@ class Leases(Server):
         self.ttl = 1
         self.grant: Any = self._granted
         self.keep_alive: Any = self._renewed
-        for path, name in ((GRANT, "grant"), (KEEP_ALIVE, "keep_alive")):
-            self.router.unary(path, lambda call, message, name=name: getattr(self, name)(call, message))
+        self.router.unary(GRANT, lambda call, message: self.grant(call, message))  # noqa: PLW0108
+        self.router.stream(KEEP_ALIVE, each_message(lambda call, message: self.keep_alive(call, message)))  # noqa: PLW0108
         self.router.unary(REVOKE, lambda call, message: call.reply(b""))
 
     def _granted(self, call: ServerCall, message: bytes) -> None:
@@ -98,6 +98,36 @@ class Leases(Server):
     def _renewed(self, call: ServerCall, message: bytes) -> None:
         self.renewals += 1
         call.reply(etcd.LeaseKeepAliveResponse(ID=self.granted[-1].ID, TTL=self.ttl).SerializeToString())
+
+
+class ProxiedRenewal:
+    """As in etcd's `grpc-proxy`: the reply comes later, and the end of the request ends the stream with an error."""
+
+    def __init__(self, server: Leases, call: ServerCall) -> None:
+        self.server, self.call = server, call
+
+    def on_message(self, message: bytes) -> None:
+        asyncio.get_running_loop().call_soon(self.answer)
+
+    def answer(self) -> None:
+        self.call.send(etcd.LeaseKeepAliveResponse(TTL=60).SerializeToString())
+        self.server.connections[0].flush()
+
+    def on_half_close(self) -> None:
+        self.server.renewals += 1
+        self.call.finish(Status.CANCELLED, "context canceled")
+
+    on_cancel = on_drained = lambda self: None
+
+
+async def test_a_renewal_keeps_its_stream_open_until_the_reply_and_then_ends_it() -> None:
+    async with Leases() as server, AsyncClient([server.endpoint]) as client:
+        server.ttl = 60
+        del server.router.routes[KEEP_ALIVE]
+        server.router.stream(KEEP_ALIVE, lambda call: ProxiedRenewal(server, call))
+        async with client.lease(60) as held:
+            assert await held._renew()
+            await until(lambda: server.renewals == 1)
 
 
 async def test_the_time_to_live_counts_from_the_sending_of_the_last_successful_renewal(monkeypatch) -> None:

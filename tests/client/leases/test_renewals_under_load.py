@@ -15,7 +15,7 @@ from ostraka.transport.http2.connection import CONNECTION_WINDOW
 from ostraka.transport.http2.server import MAX_STREAMS
 from ostraka.transport.http2.stream import STREAM_WINDOW
 from tests.client.connections.distant import Distant
-from tests.client.scripted import Server, put_done
+from tests.client.scripted import Server, each_message, put_done
 from tests.timeouts import NEVER_REACHED
 from tests.virtual.cluster import virtual_cluster
 from tests.virtual.system.world import OWN_ADDRESS
@@ -266,7 +266,7 @@ class Limited(Server):
     def __init__(self, rate):
         super().__init__(put=put_done)
         self.rate, self.busy_until = rate, 0.0
-        self.router.unary(KEEP_ALIVE, self.renew)
+        self.router.stream(KEEP_ALIVE, each_message(self.renew))
         for path in (GRANT, REVOKE):
             self.router.unary(path, lambda call, message: call.reply(self.LEASE))
 

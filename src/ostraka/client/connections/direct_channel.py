@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any, Final
 
-from ostraka.client.connections.channel import Channel, Metadata, now
+from ostraka.client.connections.channel import EXCHANGES, Channel, Metadata, now
 from ostraka.client.connections.endpoints import Address
 from ostraka.model.ids import SECOND
 from ostraka.system.sockets import input_poll
@@ -148,7 +148,8 @@ class DirectChannel(Channel):
         began = now()
         until = clocks.monotonic() + wait
         self._outcome = None
-        self._call = self.http2.unary(path, body, self._ended, began, began + int(timeout * SECOND), metadata)
+        deadline = began + int(timeout * SECOND)
+        self._call = self.http2.unary(path, body, self._ended, began, deadline, metadata, path in EXCHANGES)
         self._flush()
         while self._outcome is None and wait > 0 and not self._wire.unsent and self._wire.poll(wait):
             if self.http2.out:

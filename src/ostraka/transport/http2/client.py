@@ -80,6 +80,7 @@ class ClientCall(Stream):
         "_unstarted_messages",
         "block",
         "deadline",
+        "is_exchange",
         "request_bytes",
     )
 
@@ -89,6 +90,7 @@ class ClientCall(Stream):
         super().__init__(client, 0)
         self.block = block  # The header block without the timeout.
         self.deadline = deadline
+        self.is_exchange = False  # See `ClientConnection.unary`.
         self.request_bytes = 0  # The size of a unary request.
         self._client = client
         self._caller = caller
@@ -172,8 +174,17 @@ class ClientCall(Stream):
             self._caller.on_message(message)
         elif self._reply is None:
             self._reply = message
+            if self.is_exchange:
+                self._end_exchange(message)
         else:
             self.refuse_input(Status.INTERNAL, "the server sent two replies to a unary call")
+
+    def _end_exchange(self, reply: bytes) -> None:
+        """Report the reply. The stream stays until the server ends it, but its status no longer matters."""
+        self.half_close()
+        done, self._done = self._done, None
+        if done is not None:
+            done(Outcome(Status.OK, body=reply, answered=True))
 
     def input_ended(self) -> None:
         head, trailers = self._head, self._trailers
@@ -303,15 +314,19 @@ class ClientConnection(Connection[ClientCall]):
         now: Instant,
         deadline: Instant | None = None,
         metadata: Iterable[tuple[str, str]] = (),
+        is_exchange: bool = False,
     ) -> ClientCall:
         """Start a unary call. `done` gets the outcome. For a refused call this happens before `unary` returns.
 
         Times are in nanoseconds, on the same clock as in `feed`. Raises ValueError for invalid metadata.
+        `is_exchange`: the method is a stream in both directions. The request stays open until the first reply.
         """
         call = ClientCall(self, self._block(path, metadata), deadline, None, done)
         call.request_bytes = len(message)
+        call.is_exchange = is_exchange
         call.send(message)
-        call.half_close()
+        if not is_exchange:
+            call.half_close()
         self._open(call, now)
         return call
 

@@ -1,4 +1,4 @@
-"""The processes of scheduled backups: one waits for the next backup, and each may be killed or hang at any step."""
+"""The processes of scheduled backups: each backup has its own, which may be killed or hang at any step."""
 
 import itertools
 import os
@@ -13,7 +13,7 @@ from ostraka.backup.chains import stream
 from ostraka.backup.complete.locations import Directory
 from ostraka.backup.complete.schedule import BackupRecord
 from ostraka.backup.etcd_file.contents import newest_pairs
-from ostraka.server.process.backups import saver, saver_process
+from ostraka.server.process.backups import saver
 from ostraka.system.whole_files import WholeFile
 from tests.backup.chain_saver import file_of
 from tests.virtual.cluster import until, virtual_cluster
@@ -78,49 +78,11 @@ def scene(tmp_path, monkeypatch):
         yield Scene(cluster, monkeypatch)
 
 
-def test_one_process_saves_several_backups_and_has_no_access_between_them(scene, monkeypatch):
-    monkeypatch.setattr(saver_process, "MAX_JOBS", 3)
+def test_no_process_and_no_access_remain_between_backups(scene):
     scene.start()
-    for _ in range(4):
-        scene.save()
-    assert len(scene.savers) == 2 and scene.running() == scene.savers[1:]
+    scene.save()
+    assert len(scene.savers) == 2 and not scene.running()
     assert not scene.member.server.member.access.backup_token
-
-
-def test_a_process_waits_only_for_a_backup_that_comes_soon(scene, monkeypatch):
-    monkeypatch.setattr(saver_process, "MAX_IDLE_TIME", 5)
-    scene.start()
-    assert scene.running()
-    time.sleep(6)  # The member skips the backups of unchanged data.
-    assert not scene.running()
-    monkeypatch.setattr(saver, "MAX_IDLE_TIME", 3)
-    scene.save()
-    assert not scene.running() and not scene.metrics.backups_failed
-
-
-def test_a_waiting_process_may_be_killed(scene):
-    scene.start()
-    scene.savers[-1].kill()
-    scene.save()
-    assert not scene.metrics.backups_failed
-
-
-@pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
-def test_a_waiting_process_ends_with_its_member(scene, how):
-    scene.start()
-    assert scene.running()
-    scene.member.stop(how)
-    until(lambda: not scene.running(), 5)
-
-
-def test_a_waiting_process_ends_even_if_a_fork_of_its_member_keeps_its_input_open(scene, monkeypatch):
-    scene.start()
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "_exit", lambda _: time.sleep(3600))  # It would exit at the end of its input.
-        scene.member.kill()
-        time.sleep(saver.MAX_IDLE_TIME)
-        assert scene.running(), "the member could still send a job"
-        until(lambda: not scene.running(), 2 * saver.MAX_IDLE_TIME)
 
 
 @pytest.mark.parametrize("delay", [0, 0.001])
@@ -148,8 +110,7 @@ def test_a_location_that_hangs_stalls_only_the_process(scene, monkeypatch, end):
         for _ in range(5):
             time.sleep(1)
             scene.change()
-        [hung] = scene.savers
-        assert hung.poll() is None
+        [hung] = scene.running()
         if end == "member":
             scene.member.kill()
         hung.wait(10)

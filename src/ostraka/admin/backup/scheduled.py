@@ -1,9 +1,7 @@
-"""The process of a member's scheduled backups. For each job, it runs the ordinary save, and deletes old backups.
+"""The process that a member starts for each scheduled backup. It runs the ordinary save, and deletes old backups.
 
 A slow or full backup disk therefore delays no request. Its output has the texts for events. The same program runs
 the ordinary restore for `--auto-restore`.
-
-A job takes nothing from the one before, and the first failure ends the process.
 """
 
 from __future__ import annotations
@@ -18,7 +16,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from queue import Empty, Queue
 from typing import Final, Literal
 
 import msgspec
@@ -29,7 +26,6 @@ from ostraka.admin.backup.scheduled_saves import IncrementalSave, ScheduledSave
 from ostraka.admin.reporter import Reporter, repeated
 from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.chains.spool import Spool
-from ostraka.backup.chains.stream import read_frames
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.complete.links import Chains, chain_of
 from ostraka.backup.complete.locations import Directory, Location, location_of
@@ -37,7 +33,6 @@ from ostraka.backup.complete.lost import own_backups
 from ostraka.backup.complete.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers, ScheduleState
 from ostraka.backup.complete.names import COMPLETE, INCOMPLETE, UNFINISHED, backup_name, backup_of, files_by_backup
 from ostraka.backup.complete.schedule import (
-    MAX_IDLE_TIME,
     PROGRESS_INTERVAL,
     BackupJob,
     BackupRecord,
@@ -50,11 +45,12 @@ from ostraka.backup.complete.survey import Survey, survey_of
 from ostraka.backup.keeping.retention import Retention
 from ostraka.backup.keeping.rules import Rule
 from ostraka.backup.keeping.space import BackupSpace, reports_same_space
-from ostraka.backup.pages import REQUEST
+from ostraka.backup.pages import received_pages
 from ostraka.client import Client
 from ostraka.database.commands import Series
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
+from ostraka.system.processes import wait_for_end_of_input
 from ostraka.system.resources import lower_priority
 
 MAX_NAME_DELAY: Final = 60  # Seconds by which a name may be later than its backup, if the earlier ones are taken.
@@ -307,23 +303,19 @@ def _print(output: SaverOutput) -> None:
     sys.stdout.buffer.flush()
 
 
-def _receive_jobs(inputs: Queue[bytes]) -> None:
-    """Pass on the member's input, and end the process with the member, even if a location hangs."""
-    # With `sys.stdin`, this thread would hold a lock that Python needs when the program ends.
-    with suppress(OSError), open(0, "rb", closefd=False) as source:
-        for frame in read_frames(source):
-            inputs.put(frame)
+def _end_with_member() -> None:
+    """End the process with the member, even if a location hangs."""
+    wait_for_end_of_input()
     os._exit(1)
 
 
 def _run(job: BackupJob, cache: SaverCache) -> None:
-    """Run one job, and print its result. Raises OstrakaError or OSError."""
+    """Run the job, and print its result. Raises OstrakaError or OSError."""
     description = ""
     if not job.restores:
         lower_priority()
     try:
         if is_url(job.location):  # With a fixed name, the files of killed processes don't add up.
-            tempfile.tempdir = None  # Otherwise this directory would be inside that of the last job.
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
@@ -338,22 +330,15 @@ def _run(job: BackupJob, cache: SaverCache) -> None:
 
 
 def main() -> int:
-    """Run jobs until one fails, the member ends this process, or no more jobs come."""
-    inputs: Queue[bytes] = Queue()
-    threading.Thread(target=_receive_jobs, args=[inputs], daemon=True).start()
-    sys.stdout.buffer.write(REQUEST)
-    sys.stdout.buffer.flush()
-    while True:
-        try:
-            # A fork of an embedded member keeps the input open after the member's death.
-            frame = inputs.get(timeout=2 * MAX_IDLE_TIME)
-        except Empty:
-            return 0
-        try:
-            _run(*msgspec.msgpack.decode(frame, type=tuple[BackupJob, SaverCache]))
-        except (OstrakaError, OSError) as error:
-            sys.stderr.write(str(error))
-            return 1
+    """Run the job in the standard input."""
+    try:
+        page = next(received_pages(sys.stdin.buffer, sys.stdout.buffer, "job"))
+        threading.Thread(target=_end_with_member, daemon=True).start()
+        _run(*msgspec.msgpack.decode(page, type=tuple[BackupJob, SaverCache]))
+    except (OstrakaError, OSError) as error:
+        sys.stderr.write(str(error))
+        return 1
+    return 0
 
 
 if __name__ == "__main__":

@@ -14,7 +14,6 @@ from ostraka.model.paths import is_url, parse_s3_url
 from ostraka.system.whole_files import WholeFile
 
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call of the process to its member. It must outlast an election.
-MAX_IDLE_TIME: Final = 150  # Seconds for which the member keeps the process waiting for a job.
 PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restore.
 LACKS_SPACE: Final = re.compile(r"lacks (\d+) MiB for the backup")  # In the error of a save, or of one of its parts.
 
@@ -60,7 +59,7 @@ class BackupJob(msgspec.Struct, frozen=True):
 
 
 class SaverCache(msgspec.Struct):
-    """The input that comes with each job, by which the process need not read a day's files again."""
+    """The input that comes with the job, by which the process need not read a day's files again."""
 
     manifests: dict[str, Manifest] = {}  # By their files.
     memory: bytes = b""  # A `WriterMemory` in msgpack. A save replaces it.

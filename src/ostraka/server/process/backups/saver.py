@@ -1,4 +1,4 @@
-"""Runs each scheduled backup in a process of `admin.backup.scheduled`, which is a client of this member.
+"""Runs each scheduled backup in a new process of `admin.backup.scheduled`, which is a client of this member.
 
 It has no certificate or password. For the time of a job, it gets a socket that only the member's user can reach, and a
 token for `root`.
@@ -20,7 +20,6 @@ from ostraka.backup.chains.checks import CheckedFile
 from ostraka.backup.chains.writer import WriterMemory
 from ostraka.backup.complete.schedule import (
     CALL_TIMEOUT,
-    MAX_IDLE_TIME,
     BackupJob,
     BackupRecord,
     ClusterFlags,
@@ -103,8 +102,7 @@ class ScheduledBackups:
         job = replace(self._job(time, heard), series=series, is_settled=is_settled, member_space=space)
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental, period=settings.period // SECOND)
         job = replace(job, midnights=midnights)
-        is_frequent = settings.interval < MAX_IDLE_TIME * SECOND
-        self._task = self._listener.loop.create_task(self._run(job, done, keeps_process=is_frequent))
+        self._task = self._listener.loop.create_task(self._run(job, done))
 
     def steps(self) -> int:
         return self._steps
@@ -155,16 +153,11 @@ class ScheduledBackups:
         self._listener.member.access.backup_token = ""
         if self._task is not None:
             self._task.cancel()
-        if self._process is not None:
-            self._process.stop()
 
-    async def _run(self, job: BackupJob, done: Callable[[str, str], None], keeps_process: bool = False) -> None:
+    async def _run(self, job: BackupJob, done: Callable[[str, str], None]) -> None:
         if self._is_stopped:
             return
         access = self._listener.member.access
-        if self._process is None or not self._process.reserve():
-            self._process = SaverProcess(self._take_output)
-        process = self._process
         description = ""
         self._steps = 0
         access.backup_token = token = secrets.token_hex()
@@ -172,14 +165,11 @@ class ScheduledBackups:
             with self._opened:
                 job = replace(job, endpoint=await self._listen(), token=token)
                 cache = SaverCache(self._surveyor.manifests(), self._memory)
-                failure, description = await asyncio.wait_for(process.run(job, cache), SAVE_TIMEOUT)
+                self._process = SaverProcess(job, cache, self._take_output)
+                self._opened.callback(self._process.stop)
+                failure, description = await asyncio.wait_for(self._process.result(), SAVE_TIMEOUT)
         except (OSError, UnicodeError) as error:
             failure = str(error) or f"it has not ended within {SAVE_TIMEOUT // 3600} hours"
-        finally:
-            if keeps_process and description:
-                process.release()
-            else:
-                process.stop()
         access.backup_token = ""
         done(failure, description)
 

@@ -1,6 +1,4 @@
-"""The member's end of a process of `admin.backup.scheduled`, which runs one job after the other.
-
-Loading the client takes most of a small backup's CPU time. So the process waits for the next one, if that comes soon.
+"""The member's end of a process of `admin.backup.scheduled`, which runs one job.
 
 Evidence: tests/backup/test_saver_process.py.
 """
@@ -13,60 +11,29 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.complete.schedule import MAX_IDLE_TIME, BackupJob, SaverCache, SaverOutput
+from ostraka.backup.complete.schedule import BackupJob, SaverCache, SaverOutput
 from ostraka.backup.pages import framed
 from ostraka.server.backup.process import BackupProcess
 
-MAX_JOBS: Final = 60  # Of one process. Its end returns the memory that a large backup has left behind.
 
+class SaverProcess(BackupProcess):
+    """A running job. It goes through the process's input, since other users could read the token in a command line."""
 
-class SaverProcess:
-    """A process that is reserved for a job, idle, or has ended. A new one is reserved."""
-
-    def __init__(self, on_output: Callable[[SaverOutput], None]) -> None:
+    def __init__(self, job: BackupJob, cache: SaverCache, on_output: Callable[[SaverOutput], None]) -> None:
+        super().__init__("admin.backup.scheduled", (), self._received, self.abort)
+        self._input = framed(msgspec.msgpack.encode((job, cache)))
         self._on_output: Final = on_output
-        self._process: Final = BackupProcess("admin.backup.scheduled", (), self._received, self._ended)
         self._unread: Final = bytearray()
-        self._results: Final[asyncio.Queue[tuple[str, str]]] = asyncio.Queue()  # See `run`.
-        self._has_started = False
-        self._unsent = b""  # A job that waits for the start.
-        self._jobs = 0
-        self._idle_timer: asyncio.TimerHandle | None = None  # Only while it is idle.
+        self._results: Final[asyncio.Queue[tuple[str, str]]] = asyncio.Queue()  # Only the first one counts.
 
-    async def run(self, job: BackupJob, cache: SaverCache) -> tuple[str, str]:
-        """Returns the reason of a failure, and the description of a success. One of them is empty."""
-        self._jobs += 1
-        self._unsent = framed(msgspec.msgpack.encode((job, cache)))
-        self._send()
+    async def result(self) -> tuple[str, str]:
+        """The reason of a failure, and the description of a success. One of them is empty."""
         return await self._results.get()
-
-    def release(self) -> None:
-        """Let the process wait for another job, after one that has succeeded."""
-        if self._jobs < MAX_JOBS and self._results.empty():
-            self._idle_timer = asyncio.get_running_loop().call_later(MAX_IDLE_TIME, self.stop)
-        else:
-            self.stop()
-
-    def reserve(self) -> bool:
-        """End the wait. False: the process is not idle, so the job needs another one."""
-        timer, self._idle_timer = self._idle_timer, None
-        if timer is not None:
-            timer.cancel()
-        return timer is not None
-
-    def stop(self) -> None:
-        """Kill the process."""
-        self.reserve()
-        self._process.stop()
 
     def abort(self, reason: str) -> None:
         """Kill the process, and let its job fail."""
-        self._ended(reason)
-
-    def _send(self) -> None:
-        if self._has_started and self._unsent:
-            self._process.write(self._unsent)
-            self._unsent = b""
+        self.stop()
+        self._results.put_nowait((reason or "its process has ended", ""))
 
     def _received(self, data: bytes) -> None:
         self._unread.extend(data)
@@ -75,8 +42,8 @@ class SaverProcess:
             if line:
                 self._take_line(line)
             else:  # See `backup.pages`.
-                self._has_started = True
-                self._send()
+                self.write(self._input)
+                self._input = b""
 
     def _take_line(self, line: bytearray) -> None:
         try:
@@ -86,7 +53,3 @@ class SaverProcess:
         self._on_output(output)
         if output.description:
             self._results.put_nowait(("", output.description))
-
-    def _ended(self, failure: str) -> None:
-        self.stop()
-        self._results.put_nowait((failure or "its process has ended", ""))

@@ -9,6 +9,8 @@ from ostraka.errors import StorageError
 
 REQUEST: Final = b"\n"
 """The output that asks the server for the next page."""
+SUCCESS: Final = "\0"
+"""The last error output of a process that has succeeded. A program that ignores SIGCHLD gets no exit code."""
 
 
 def framed(page: bytes) -> bytes:

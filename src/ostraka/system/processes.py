@@ -86,7 +86,7 @@ if sys.platform != "win32":
         os.read(0, 1)  # With `sys.stdin`, this thread would hold a lock that Python needs when the program ends.
 
     async def start_child(
-        protocol: asyncio.SubprocessProtocol, command: Sequence[str], variables: Mapping[str, str] | None
+        protocol: asyncio.SubprocessProtocol, command: Sequence[str], variables: Mapping[str, str]
     ) -> None:
         """Start a child with three pipes, as `loop.subprocess_exec` does. Raises OSError."""
         import asyncio  # `ostraka serve --help` loads this module, and is faster without it.
@@ -182,8 +182,8 @@ else:
                 time.sleep(INTERRUPT_INTERVAL)
 
     async def start_child(
-        protocol: asyncio.SubprocessProtocol, command: Sequence[str], variables: Mapping[str, str] | None
+        protocol: asyncio.SubprocessProtocol, command: Sequence[str], variables: Mapping[str, str]
     ) -> None:
         from ostraka.system.piped_child import PipedChild
 
-        PipedChild(protocol, **child_options(command, variables or os.environ))
+        PipedChild(protocol, **child_options(command, variables))

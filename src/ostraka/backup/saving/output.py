@@ -10,6 +10,7 @@ from typing import Final, NoReturn
 
 from ostraka.backup.etcd_file.bbolt import Buckets, Row
 from ostraka.backup.etcd_file.contents import with_only
+from ostraka.backup.pages import SUCCESS
 from ostraka.backup.saving.current_keys import CurrentKeys
 from ostraka.errors import StorageError
 from ostraka.model.machine import TableView
@@ -58,5 +59,7 @@ def write_out(content: Callable[[], Iterator[bytes]]) -> int:
 
 def exit_at_once(code: int) -> NoReturn:
     """End the process. Unloading Python's modules would take a sixth of a small backup's CPU time."""
+    if code == 0:
+        sys.stderr.write(SUCCESS)
     sys.stderr.flush()
     os._exit(code)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, cast
 
+from ostraka.backup.pages import SUCCESS
+from ostraka.system.interpreter import child_variables, find_python
 from ostraka.system.processes import start_child
 
 MAX_ERROR_BYTES: Final = 2000  # Maximum size of an error message; only its end is kept.
@@ -47,13 +48,12 @@ class BackupProcess(asyncio.SubprocessProtocol):
         self._process: asyncio.SubprocessTransport | None = None
         self._errors = b""
         self._stopped = False
-        # -P: import nothing from the working directory.
-        command = (sys.executable, "-P", "-m", f"ostraka.{module}", *arguments)
-        self._starting: Final = asyncio.get_running_loop().create_task(self._start(command))
+        self._starting: Final = asyncio.get_running_loop().create_task(self._start(module, arguments))
 
-    async def _start(self, command: Sequence[str]) -> None:
+    async def _start(self, module: str, arguments: Sequence[str]) -> None:
         try:
-            await start_child(self, command, None)
+            # -P: import nothing from the working directory.
+            await start_child(self, (find_python(), "-P", "-m", f"ostraka.{module}", *arguments), child_variables())
         except OSError as error:
             self._stopped = True
             self._on_end(f"its process can't be started: {error}")
@@ -103,4 +103,4 @@ class BackupProcess(asyncio.SubprocessProtocol):
         if not self._stopped:
             self._stopped = True
             reason = self._errors.decode(errors="replace").strip() or f"its process ended with code {code}"
-            self._on_end("" if code == 0 else reason)
+            self._on_end("" if code == 0 or self._errors.endswith(SUCCESS.encode()) else reason)

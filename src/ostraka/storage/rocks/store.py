@@ -25,6 +25,7 @@ from ostraka.storage.rocks.prefetch import RocksPrefetcher
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted, Flushed, HeldSpace, Table
+from ostraka.system.native_exit import has_exit_begun, keep_forever, watch_exit
 
 FORMAT = 2
 """The format of a new store: one column family, and each row in full."""
@@ -186,6 +187,7 @@ class RocksStore(RocksReader):
             families = Families(path, common, history, index_log)
         except Exception as error:
             raise opening_error(path, error) from error
+        watch_exit()
         self.prefetcher: Final = RocksPrefetcher(families, post)
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
@@ -312,6 +314,9 @@ class RocksStore(RocksReader):
     def close(self) -> None:
         self._deleted.remove = None
         self.prefetcher.close()
+        if has_exit_begun():  # As after a crash, the log has all writes, and the system releases the files.
+            keep_forever(self)
+            return
         self._flusher.shutdown()
         self._is_closing = True
         try:
@@ -366,6 +371,8 @@ class RocksStore(RocksReader):
         done(failure)
 
     def _flush_db(self) -> None:
+        if has_exit_begun():  # RocksDB's threads have ended, so the flush would never begin.
+            raise StorageError("the program is exiting")
         try:
             written = self._written
             self._families.flush()

@@ -10,7 +10,7 @@ from sqlalchemy.orm import registry
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from ostraka.client import unique
-from ostraka.errors import AlreadyExists, PartlyStored
+from ostraka.errors import AlreadyExists, OstrakaError, PartlyStored
 from tests.client.collections.one_member import cluster as cluster
 
 pytestmark = pytest.mark.medium
@@ -78,6 +78,10 @@ def user_class(is_table, declaration):
     return User
 
 
+def put_user(client, kind, *indexes):
+    client.collection("users", kind, key="id", indexes=indexes).put(kind(id=1, email="a"))
+
+
 @pytest.mark.parametrize("is_table", [True, False])
 def test_a_unique_constraint_needs_its_index(client, is_table):
     declarations = [
@@ -92,8 +96,8 @@ def test_a_unique_constraint_needs_its_index(client, is_table):
         kind, name = user_class(is_table, declaration), f"users-{number}"
         for indexes in ([], [tuple(names)], [unique(*names, "id")]):
             with pytest.raises(ValueError, match=rf"add unique\({', '.join(map(repr, names))}\) to indexes"):
-                client.collection(name, kind, key="id", indexes=indexes)
-        client.collection(name, kind, key="email")
+                client.collection(name, kind, key="id", indexes=indexes).put(kind(id=1, email="a"))
+        client.collection(f"{name}-by-email", kind, key="email").put(kind(id=1, email="a"))
         users = client.collection(name, kind, key="id", indexes=[unique(*reversed(names))])
         users.insert(kind(id=1, email="a"))
         with pytest.raises(AlreadyExists):
@@ -104,8 +108,8 @@ def test_a_unique_constraint_needs_its_index(client, is_table):
 def test_a_constraint_that_no_index_can_enforce_is_refused(client, is_table):
     for declaration in (CheckConstraint("shop > 0"), Index("lower", text("lower(email)"), unique=True)):
         with pytest.raises(ValueError, match="validator"):
-            client.collection("users", user_class(is_table, declaration), key="id", indexes=[unique("email")])
-    client.collection("users", user_class(is_table, Index("plain", "shop", "email")), key="id")
+            put_user(client, user_class(is_table, declaration), unique("email"))
+    put_user(client, user_class(is_table, Index("plain", "shop", "email")))
 
 
 @pytest.mark.parametrize("is_table", [True, False])
@@ -113,15 +117,35 @@ def test_a_partial_unique_index_is_not_advised_to_become_a_full_one(client, is_t
     for option in ("postgresql_where", "sqlite_where"):
         kind = user_class(is_table, Index("active", "email", unique=True, **{option: text("shop > 0")}))
         with pytest.raises(ValueError, match=r"email as unique in only some rows.* None in the other rows"):
-            client.collection("users", kind, key="id")
-        client.collection("users", kind, key="id", indexes=[unique("email")])  # It enforces more than the class.
+            put_user(client, kind)
+    put_user(client, kind, unique("email"))  # It enforces more than the class.
+
+
+def test_only_a_write_needs_the_unique_index_and_a_stored_one_is_enough(client):
+    kind = user_class(True, Field(unique=True))
+    put_user(client, kind, unique("email"))
+    users = client.collection("users", kind, key="id")
+    users.put(kind(id=2, email="b"))
+    with pytest.raises(AlreadyExists):
+        users.put(kind(id=3, email="a"))
+    users.drop_index(unique("email"))
+    assert [user.email for user in users.scan()] == ["a", "b"]
+    for write in (
+        lambda: users.insert(kind(id=3, email="a")),
+        lambda: users.update(2, email="a"),
+        lambda: users.put_many([kind(id=3, email="a")]),
+        lambda: users.where(id=2).rewrite(lambda user: kind(id=2, email="a")),
+    ):
+        with pytest.raises((ValueError, OstrakaError), match="would store duplicates"):
+            write()
+    assert users.delete(2).email == "b" and users.count() == 1
 
 
 def test_a_relationship_that_would_be_lost_is_refused(projects, tasks):
     projects.put(Project(id=1))
     tasks.put(Task(id=1, project_id=1))
-    unassigned, emptied = tasks.get(1), projects.get(1)
-    unassigned.project, emptied.tasks = None, []
+    unassigned, adopting = tasks.get(1), projects.get(1)
+    unassigned.project, adopting.tasks = None, [Task(id=2, project_id=1), Task(id=3)]
     for task in (
         Task(id=1, project=projects.get(1)),
         Task(id=1, project=Project()),
@@ -132,7 +156,7 @@ def test_a_relationship_that_would_be_lost_is_refused(projects, tasks):
             tasks.put(task)
     with pytest.raises(PartlyStored, match=r"Task\.tags"):
         tasks.put_many([Task(id=1, tags=[Tag(id=1)])])
-    for project in (Project(id=2, tasks=[Task(id=2, project_id=2)]), emptied):
+    for project in (Project(id=2, tasks=[Task(id=2, project_id=1)]), adopting):
         with pytest.raises(ValueError, match=r"Project.tasks .* own collection"):
             projects.put(project)
     assert [task.project_id for task in tasks.scan()] == [1] and projects.count() == 1
@@ -146,6 +170,17 @@ def test_a_relationship_that_its_foreign_key_has_loses_nothing(projects, tasks):
     projects.put(project)
     assert [task.project_id for task in tasks.scan()] == [1, None]
     assert tasks.get(2).project is None
+
+
+def test_a_relationship_that_the_foreign_keys_of_the_other_rows_have_loses_nothing(projects, tasks):
+    new = Project(id=1)
+    tasks.put(Task(id=1, project_id=1, project=new))
+    projects.put_many([new, Project(id=2)])
+    for project in list(projects.scan()):
+        project.tasks = tasks.find(project_id=project.id)
+        project.size = len(project.tasks)
+        projects.put(project)
+    assert [project.size for project in projects.scan()] == [1, 0]
 
 
 def test_a_relationship_that_was_never_loaded_raises(client, projects, tasks):

@@ -13,7 +13,6 @@ from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overloa
 
 from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite, SelectionChange
-from ostraka.client.collections.constraints import require_enforced
 from ostraka.client.collections.core import CollectionCore, RowKey
 from ostraka.client.collections.drop import drop
 from ostraka.client.collections.entries import Changes
@@ -90,7 +89,6 @@ class AsyncCollection(Generic[Row]):
         self.name: Final = name
         self._client: Final = client
         self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)], values)
-        require_enforced(row_class, [self._type.key_names, *[one.names for one in indexes if isinstance(one, Unique)]])
         declared = [
             IndexSchema(self._type.key_fields(_names_of(index)), isinstance(index, Unique)) for index in indexes
         ]

@@ -1,4 +1,4 @@
-"""The check that a collection enforces the constraints that a class of SQLModel declares.
+"""The check that a collection enforces the constraints that a class of SQLModel declares. Only writes need it.
 
 Each table must declare a primary key, and its relationships need foreign keys. So these two say nothing about the
 collection, and are ignored.
@@ -12,14 +12,18 @@ from collections.abc import Iterator, Sequence
 from importlib import import_module
 from typing import Any, NamedTuple
 
+from ostraka.client.collections.keys import KeyField
+from ostraka.client.collections.row_types import RowType
+
 
 class _Constraint(NamedTuple):
     unique_names: list[str] | None  # None: it has an expression.
     is_partial: bool = False  # It holds only for the rows that fulfill a condition.
 
 
-def require_enforced(row_class: Any, unique_fields: Sequence[Sequence[str]]) -> None:
+def require_enforced(row_type: RowType[Any], unique_fields: Sequence[Sequence[KeyField]]) -> None:
     """Raise ValueError for a constraint that would not hold. `unique_fields`: the key, and each unique index."""
+    row_class = row_type.row_class
     if not hasattr(row_class, "__sqlmodel_relationships__"):
         return
     for names, is_partial in (*_unique_fields(row_class), *_table_constraints(row_class)):
@@ -28,7 +32,8 @@ def require_enforced(row_class: Any, unique_fields: Sequence[Sequence[str]]) -> 
                 f"{row_class.__name__} has a constraint in SQL, which a collection can't enforce: check or normalize "
                 "the values in a validator, and give the collection a class without this constraint"
             )
-        if any(set(names).issuperset(fields) for fields in unique_fields):
+        stored_names = set(row_type.stored_names(tuple(names)))
+        if any(stored_names.issuperset(field.name for field in fields) for fields in unique_fields):
             continue
         declaration = f"{row_class.__name__} declares {' with '.join(names)} as unique"
         if is_partial:

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from ostraka.client.collections.constraints import require_enforced
 from ostraka.client.collections.entries import Changes, IndexEntries, Values
 from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.ranges import PairScan
@@ -52,6 +53,7 @@ class Indexes(IndexEntries):
         self._last_unvalidated = 0  # A revision at which it was missing.
         self._schema_key: Final = name.encode() + key_layouts.SCHEMA
         self._parsed: tuple[bytes | None, Schema] = None, Schema(self.key)  # The last argument and result of `schema`.
+        self._enforcing: Schema | None = None  # The last schema that has enforced the constraints of the class.
         self.declared: Final = declared
         self.rows: Final = RowSteps(self.row_prefix)
         self.unrepairable: Final[dict[object, Unrepairable]] = {}  # See `RowReader.complete_index`.
@@ -203,8 +205,15 @@ class Indexes(IndexEntries):
 
         `schema`: the result of `checked_schema`, if the caller has it.
         """
-        writes = await self.writes_of(t, schema or await self.checked_schema(t), key, row)
-        for name, value in writes.items():
+        schema = schema or await self.checked_schema(t)
+        if row is not None and schema is not self._enforcing:
+            indexes = [*self.declared, *[index for index in schema.indexes.values() if index.state == "ready"]]
+            require_enforced(self._type, [self.key, *[index.fields for index in indexes if index.unique]])
+            self._enforcing = schema
+        await self._write(t, schema, key, row)
+
+    async def _write(self, t: Changes, schema: Schema, key: bytes, row: bytes | None) -> None:
+        for name, value in (await self.writes_of(t, schema, key, row)).items():
             t.set(name, value)
 
     async def writes_of(self, t: Values, schema: Schema, key: bytes, row: bytes | None) -> dict[bytes, bytes | None]:
@@ -232,5 +241,5 @@ class Indexes(IndexEntries):
         except ValueError:
             return None
         if completed != data:
-            await self.write_row(t, key.removeprefix(self.row_prefix), completed)
+            await self._write(t, await self.checked_schema(t), key.removeprefix(self.row_prefix), completed)
         return completed

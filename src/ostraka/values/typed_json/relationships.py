@@ -14,7 +14,7 @@ from typing import Any
 
 
 def refuse_lost_relationships(record: Any) -> None:
-    """Raise ValueError if the program has set a relationship that the table's own columns don't have."""
+    """Raise ValueError if the program has set a relationship that the columns on neither side have."""
     for name, foreign_key in _relationships(record.__class__).items():
         if name not in vars(record):
             continue
@@ -27,7 +27,7 @@ def refuse_lost_relationships(record: Any) -> None:
                     f"{type(record).__name__}.{name} is a relationship, so its value would be lost: "
                     f"set {' and '.join(foreign_key)} instead"
                 )
-        elif related or name in state.callables:  # In a row that was read, an empty list would remove the others.
+        elif not _is_in_other_rows(record, name, related):
             raise ValueError(
                 f"{type(record).__name__}.{name} is a relationship, so its value would be lost: leave it unset, also "
                 "from its other side, and write these rows to their own collection, with their foreign keys"
@@ -52,6 +52,18 @@ def _is_referenced(record: Any, related: Any, foreign_key: dict[str, str]) -> bo
     return None not in own and own == [getattr(related, name) for name in foreign_key.values()]
 
 
+def _is_in_other_rows(record: Any, name: str, related: Any) -> bool:
+    """True if the related rows have all links of a relationship in their own foreign keys."""
+    relationship = record.__mapper__.relationships[name]
+    if not (foreign_key := _foreign_key(relationship, "ONETOMANY")):
+        # A third table has the links. In a row that was read, an empty list would remove them.
+        return not related and name not in record._sa_instance_state.callables
+    if not relationship.uselist:
+        related = [] if related is None else [related]
+    rows = related.values() if isinstance(related, dict) else related
+    return all(_is_referenced(row, record, foreign_key) for row in rows)
+
+
 def _load(name: str, state: Any, passive: Any) -> Any:
     """A loader for SQLAlchemy, which also calls it before an assignment. `passive` tells the purpose."""
     orm = import_module("sqlalchemy.orm")
@@ -70,12 +82,17 @@ def _load(name: str, state: Any, passive: Any) -> Any:
 @lru_cache(maxsize=1024)
 def _relationships(kind: Any) -> dict[str, dict[str, str]]:
     """For each relationship, the fields of its foreign key with their targets. Empty: another table has that key."""
-    mapper = kind.__mapper__
+    return {name: _foreign_key(one, "MANYTOONE") for name, one in kind.__mapper__.relationships.items()}
+
+
+def _foreign_key(relationship: Any, direction: str) -> dict[str, str]:
+    """The fields of a relationship's foreign key with their targets. Empty: it has another direction."""
+    if relationship.direction.name != direction:
+        return {}
+    referring, target = relationship.parent, relationship.mapper
+    if direction == "ONETOMANY":
+        referring, target = target, referring
     return {
-        name: {
-            mapper.get_property_by_column(own).key: relationship.mapper.get_property_by_column(other).key
-            for other, own in relationship.synchronize_pairs
-            if relationship.direction.name == "MANYTOONE"
-        }
-        for name, relationship in mapper.relationships.items()
+        referring.get_property_by_column(column).key: target.get_property_by_column(referenced).key
+        for referenced, column in relationship.synchronize_pairs
     }

@@ -15,6 +15,7 @@ import pytest
 from ostraka.client import AsyncClient, after, at_least, at_most, before, between, one_of, unique
 from ostraka.client.collections import lookup, scanning, sorting
 from ostraka.client.collections.indexes import Indexes
+from ostraka.client.collections.scanning import Scanner
 from ostraka.errors import Conflict, PartlyDeleted, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -331,12 +332,32 @@ def test_a_missing_field_without_a_default_is_not_none(client, is_indexed, name,
     for condition in (None, one_of([None, 7])):
         items.put(new_class(2, with_none))
         selection = items.where({name: condition})
-        assert (selection.count(), ids(selection), ids(selection.order_by("note"))) == (1, [2], [2])
+        assert (ids(selection), ids(selection.order_by("note"))) == ([2], [2])
+        if not is_indexed:
+            assert selection.count() == 1
         assert selection.delete() == 1
     if is_indexed:
         items.put(new_class(2, with_none))
-        assert items.count(index=name, prefix=None) == items.delete_many(index=name, prefix=None) == 1
+        assert items.delete_many(index=name, prefix=None) == 1
     assert items.where(note=None).count() == items.where(note=None).delete() == 1, "this one has a default"
+
+
+@in_one_keyspace
+def test_a_count_and_an_offset_of_none_use_the_index_alone(client, monkeypatch):
+    async def fetch(scanner, places, fetch=Scanner.fetch):
+        fetched.extend(places)
+        return await fetch(scanner, places)
+
+    fetched = []
+    row_class = make_dataclass("Item", [("id", int), ("owner", int | None)])
+    items = client.collection("items", row_class, key="id", indexes=["owner"])
+    items.put_many(row_class(number, None if number else 7) for number in range(21))
+    monkeypatch.setattr(Scanner, "fetch", fetch)
+    assert items.where(owner=None).count() == items.count(index="owner", prefix=None) == 20 and not fetched
+    page = items.where(owner=None).page(2, offset=16)
+    assert ids(page.items) == [17, 18] and len(fetched) == 3
+    assert ids(items.where(owner=None).page(5, page.cursor).items) == [19, 20]
+    assert items.where(owner=None, id=one_of([0, 1])).count() == 1
 
 
 @in_one_keyspace

@@ -58,7 +58,7 @@ class Lookup(Generic[Row]):
         self.decoder: Final[RowDecoder[Row]] = RowDecoder(self.scanner, self.filter)
 
     async def count(self) -> int:
-        if self.plan.is_filtered:
+        if not self.plan.is_counted_by_keys:
             return sum([len(found) async for found in self.filter.matches()])
         return await self.scanner.count()
 

@@ -87,11 +87,11 @@ class Pager:
             if found and found[0].data is None:
                 found[:limit] = await self._scanner.fetch(found[:limit])
             return found
-        if self._plan.is_filtered:
+        if self._plan.is_filtered and not (offset and self._plan.is_counted_by_keys):
             return await self._first_matches(after, offset, limit + 1)
-        return await self._unfiltered(after, offset, limit)
+        return await self._skipping_keys(after, offset, limit)
 
-    async def _unfiltered(self, after: bytes | None, offset: int, limit: int) -> list[Found]:
+    async def _skipping_keys(self, after: bytes | None, offset: int, limit: int) -> list[Found]:
         """The rows of an index's other entries are not fetched."""
         scanner = self._scanner
         if offset:
@@ -101,6 +101,11 @@ class Pager:
             scan = await scanner.open(after, min(limit, scanner.batch_rows) + 1)
         while offset and (skipped := await scan.take(min(offset, SKIPPED_KEYS))):
             offset -= len(skipped)
+        if self._plan.is_filtered:
+            found: list[Found] = []
+            while len(found) <= limit and (pairs := await scan.take(limit + 1)):
+                found += await self._rows.matching(await scanner.read(pairs))
+            return found
         pairs = await scan.take(limit + 1)
         return await scanner.read(pairs[:limit]) + scanner.places(pairs[limit:])
 

@@ -91,12 +91,18 @@ class Plan:
     filters: Sequence[FieldTest] = ()  # The tests that the ranges don't decide.
     sorted_by: Sequence[SearchField] = ()  # The order, if the client must sort all rows.
     merged_by: Sequence[SearchField] = ()  # The order, if each range has it, but not their sequence.
+    rechecks_only: bool = False  # The filters only leave out rows that lack a field, and so don't fit the class.
     _identity: int | None = None
 
     @property
     def is_filtered(self) -> bool:
         """True if only its row tells whether a key in the ranges is selected."""
         return bool(self.filters or self.query.functions or self.repeats_rows)
+
+    @property
+    def is_counted_by_keys(self) -> bool:
+        """True if a count or an offset needs no rows."""
+        return not (self.query.functions or self.repeats_rows) and (self.rechecks_only or not self.filters)
 
     @property
     def identity(self) -> int:
@@ -175,6 +181,7 @@ class Planner:
         filters = [test for test in query.tests if not (test in (*best.equal, best.bounded) and test.is_exact)]
         repeats_rows = bool(source.list_field) and any(field.is_multi for field in _varying(source.fields, best.equal))
         plan = Plan(query, source.declared, ranges, repeats_rows, filters)
+        plan.rechecks_only = all(test in best.equal for test in filters)
         if not best.has_order:
             plan.sorted_by = self._deciding(query.order or (), query)
         elif best.needs_merge:

@@ -338,11 +338,13 @@ def test_the_command_shows_the_wait_and_sends_the_event(member, shop, capsys):
             (["--signal", "payment"], "ID of a run"),
             (["1", "--value", "5"], "add --signal"),
             (["1", "--signal", "payment", "--value", "paid"], "must be JSON"),
+            (["1", "--signal", "payment", "--value", "[1,\xa02]"], "U+00A0"),
             (["1", "--signal", ""], "name of an event"),
             (["2", "--signal", "payment"], "no run"),
         ):
             code, output = command(*arguments)
             assert code and text in output
-        run = json.loads(command("1", "--signal", "payment", "--value", '{"cents": 5}', "-o", "json")[1])
+        from_file = '\ufeff{\r\n"cents": 5}\r'  # As "$(cat FILE)" gives one from Windows.
+        run = json.loads(command("1", "--signal", "payment", "--value", from_file, "-o", "json")[1])
         shop.saga.resume(client)
     assert shop.shipped == [run["events"]["payment"]] == [{"cents": 5}]

@@ -16,7 +16,7 @@ from ostraka.client import Client
 from ostraka.errors import KeyNotFound, OstrakaError
 from ostraka.recipes.saga import Saga
 from ostraka.recipes.saga_records import RECORDS, STATES, RunStatus, status_of
-from ostraka.text import printable
+from ostraka.text import decode_text, invisible_hint, printable
 
 COLUMNS = ("saga", "id", "state", "step", "waits for", "wakes at", "error")
 
@@ -39,9 +39,10 @@ def saga(arguments: Sequence[str]) -> int:
     if options.value is not None and options.signal is None:
         parser.error("--value is the value of an event: add --signal EVENT")
     try:
-        options.value = None if options.value is None else msgspec.json.decode(os.fsencode(options.value))
+        options.value = None if options.value is None else msgspec.json.decode(decode_text(os.fsencode(options.value)))
     except (ValueError, RecursionError, msgspec.DecodeError) as error:
-        parser.error(f"""--value must be JSON, such as '"text"' or '{{"cents": 500}}': {error}""")
+        reason = f"{error}{invisible_hint(options.value)}"
+        parser.error(f"""--value must be JSON, such as '"text"' or '{{"cents": 500}}': {reason}""")
     if options.id is not None and options.state:
         parser.error("--state chooses among all runs: omit ID")
     try:

@@ -10,12 +10,17 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from io import TextIOWrapper
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from ostraka.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    import logging
+    import traceback
 
 _NOT_TEXT: Final = re.compile("[\udc80-\udcff]|\0(?<!..\0)")
 """The escape of an invalid byte, or a NUL among the first two characters of a line.
@@ -105,6 +110,45 @@ def invisible_hint(text: str) -> str:
 def printable(text: str) -> str:
     r"""The text on one line, with escapes such as `\n` and `\x1b` in place of control characters."""
     return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def printable_traceback(text: str) -> str:
+    """A traceback with indented lines, so that none looks like a line of the log."""
+    return "\n".join(f"  {printable(line)}" for line in text.split("\n"))
+
+
+def escaping_logger(name: str) -> logging.Logger:
+    """A logger whose messages are `printable`, whatever handlers and formats the program has."""
+    import logging  # Some commands log nothing, and start faster without it.
+
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape_record)
+    return logger
+
+
+def _escape_record(record: logging.LogRecord) -> bool:
+    """Change only a record with control characters: a program may group records by `msg`, or format tracebacks."""
+    import traceback
+
+    with suppress(Exception):  # The handler reports a message that can't be formatted.
+        if _CONTROLS.search(message := record.getMessage()):
+            vars(record).update(msg=printable(message), args=(), _unescaped=message)
+        if record.exc_info and record.exc_info[1] is not None:
+            error = traceback.TracebackException.from_exception(record.exc_info[1], lookup_lines=False)
+            if _has_controls(error):
+                record.exc_text = printable_traceback("".join(error.format()).removesuffix("\n"))
+    return True
+
+
+def _has_controls(error: traceback.TracebackException) -> bool:
+    others = [error.__cause__, error.__context__, *(error.exceptions or ())]
+    texts = [str(error), *(error.__notes__ or ())]
+    return any(map(_CONTROLS.search, texts)) or any(_has_controls(other) for other in others if other is not None)
+
+
+def unescaped_message(record: logging.LogRecord) -> str:
+    """The original message of a record, for a format with its own escapes."""
+    return vars(record).get("_unescaped") or record.getMessage()
 
 
 def shell_word(word: object) -> str:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Literal
 
+from ostraka.text import escaping_logger
+
 WAIT_REPORT_INTERVAL = 10.0  # Seconds.
 
-log = logging.getLogger("ostraka.admin")
+log = escaping_logger("ostraka.admin")
 
 
 class Reporter:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -23,6 +22,7 @@ from ostraka.errors import NotExecuted, Refused, Unavailable
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.paths import require_local
 from ostraka.system.whole_files import WholeFile
+from ostraka.text import escaping_logger
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
@@ -34,7 +34,7 @@ _LEFT_OUT_KINDS: Final = {LEFT_OUT: "sharded keyspaces", LEFT_OUT_BUCKETS: "buck
 OnData = Callable[[int, int], None]
 """Gets the size of each received chunk, and the remaining size, in bytes."""
 
-log = logging.getLogger("ostraka.client")
+log = escaping_logger("ostraka.client")
 
 
 async def save_backup(

@@ -15,7 +15,6 @@ Evidence: tests/client/leases/test_handles.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import sys
 import threading
@@ -29,6 +28,7 @@ from typing import Any, Final, TypeVar, cast
 
 from ostraka.client.connections import forks
 from ostraka.errors import OstrakaError
+from ostraka.text import escaping_logger
 
 Result = TypeVar("Result")
 Exit = TypeVar("Exit", bound=Callable[..., None])
@@ -36,7 +36,7 @@ Exit = TypeVar("Exit", bound=Callable[..., None])
 NOT_ENTERED: Final = "it was not acquired yet: use it in `with` or `async with`"
 """The reason why a new handle counts as lost."""
 
-log = logging.getLogger("ostraka.client")
+log = escaping_logger("ostraka.client")
 
 
 class MustBeEntered:

@@ -11,7 +11,6 @@ Evidence: tests/embed/test_forks.py.
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import stat
@@ -28,11 +27,12 @@ from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresse
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.wal import SEGMENT_NAME
 from ostraka.storage.table.table import STORE_DIRECTORY
+from ostraka.text import escaping_logger
 from ostraka.transport.peers.dialing import dialed
 
 _inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def release_members(directories: Collection[Path]) -> None:

@@ -10,7 +10,6 @@ Evidence: tests/embed/test_workers.py, tests/soak/deploys.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import secrets
 from collections.abc import Awaitable, Callable
@@ -28,6 +27,7 @@ from ostraka.server.process.shared_directory import PROGRAMS_LOCK, SECRET_FILE, 
 from ostraka.system.links import open_checked
 from ostraka.system.locks import lock, unlock, unlock_before_close
 from ostraka.system.processes import parent_ids
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 
 LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
@@ -35,7 +35,7 @@ RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another w
 SECRET_BYTES: Final = 16
 _YIELD: Final = b"yield"  # In the lock file: the holder's child asks for the member.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Worker:

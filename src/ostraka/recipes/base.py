@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import logging
 import threading
 import time
 import traceback
@@ -21,6 +20,7 @@ from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import SECOND
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 
 WAIT_TIMEOUT: Final = 60.0
@@ -34,7 +34,7 @@ MAX_TRACEBACK_BYTES: Final = 4000
 Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
-log = logging.getLogger("ostraka.recipes")
+log = escaping_logger("ostraka.recipes")
 
 
 class Cancellation(threading.Event):

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, Self
 
@@ -27,9 +26,10 @@ from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Compacted, EventsLost, OstrakaError, Refused
 from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 
-log = logging.getLogger("ostraka.recipes")
+log = escaping_logger("ostraka.recipes")
 
 
 class Change(msgspec.Struct, frozen=True):

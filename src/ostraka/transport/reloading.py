@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from ostraka.errors import ConfigurationError
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.tls")
+log = escaping_logger("ostraka.tls")
 
 Value = TypeVar("Value")
 

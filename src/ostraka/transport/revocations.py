@@ -5,16 +5,17 @@ Evidence: tests/server/connections/test_tls_clients.py, tests/transport/peers/te
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Container, Sequence
 from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
+
+from ostraka.text import escaping_logger
 
 if TYPE_CHECKING:
     import asyncio
 
 CHECK_INTERVAL = 1.0  # Seconds between two checks of the open connections.
 
-log = logging.getLogger("ostraka.tls")
+log = escaping_logger("ostraka.tls")
 
 Id = TypeVar("Id")  # Identifies a certificate, or a key.
 

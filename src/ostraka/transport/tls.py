@@ -11,7 +11,6 @@ Evidence: tests/transport/test_tls.py, tests/process/security/test_tls.py
 from __future__ import annotations
 
 import ipaddress
-import logging
 import ssl
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextvars import ContextVar
@@ -22,6 +21,7 @@ import msgspec
 
 from ostraka.errors import ConfigurationError
 from ostraka.model.certificates import ClientCertificate
+from ostraka.text import escaping_logger
 from ostraka.transport.reloading import Reloading
 from ostraka.transport.revocations import Revocations
 
@@ -40,7 +40,7 @@ _REVOKED_KEY: Final = f"the key of the certificate {_REVOKED} (ostraka init --re
 
 # `pem` is imported where files are read, since its library takes longer to load than the rest of TLS.
 
-log = logging.getLogger("ostraka.tls")
+log = escaping_logger("ostraka.tls")
 
 
 class TlsConfig(msgspec.Struct, frozen=True, kw_only=True):

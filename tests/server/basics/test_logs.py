@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import nullcontext
+from importlib import import_module
 
 import pytest
 
@@ -56,6 +57,23 @@ def test_lines_of_json_have_the_keys_of_etcds_log(tmp_path, capsys):
     assert second["level"] == "error" and "KeyError: 'lost'" in second["stacktrace"]
     out, err = capsys.readouterr()
     assert out == (tmp_path / "log").read_text() and err == out
+
+
+@pytest.mark.parametrize("module", ["client.lease", "recipes.base", "embed.node", "admin.reporter"])
+def test_users_text_forges_no_line_in_the_log_of_a_program(module, capsys):
+    logger, text = import_module(f"ostraka.{module}").log, "a\nERROR forged\x1b[2J"
+    logging.basicConfig(format="%(message)s", force=True)
+    logger.warning("the key %s", text)
+    assert capsys.readouterr().err == "the key a\\nERROR forged\\x1b[2J\n"
+    caused, noted = KeyError(), KeyError()
+    caused.__cause__ = ValueError(text)
+    noted.add_note(text)
+    for error in (ValueError(text), caused, noted, ExceptionGroup("", [ValueError(text)])):
+        logger.warning("failed", exc_info=error)
+        _, *lines = capsys.readouterr().err.splitlines()
+        assert lines and all(line.startswith("  ") and line.isprintable() for line in lines)
+    logger.warning("failed", exc_info=ValueError("plain"))
+    assert capsys.readouterr().err == "failed\nValueError: plain\n"
 
 
 def test_headers_of_requests_are_never_logged(capsys):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from typing import Final
 
 from ostraka.database.commands import MAX_RAISED_REVISION
+from ostraka.text import escaping_logger
 
 DEFAULT_BUMP: Final = 1_000_000_000
 """The step by which a revision is raised without a clock: more than the changes of a week at 1,500 per second."""
@@ -14,7 +14,7 @@ DEFAULT_BUMP: Final = 1_000_000_000
 MIN_CLOCK_REVISION: Final = 10**15
 """Revisions from here on come from the clock of an earlier restore: this is a time in 2001."""
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def first_bump(revision: int) -> int:

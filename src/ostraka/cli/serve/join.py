@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -37,7 +36,7 @@ from ostraka.server.process.server import hello_of
 from ostraka.server.services.cluster.joining import JOIN
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.log.log_directory import DirectoryFiles
-from ostraka.text import printable
+from ostraka.text import escaping_logger, printable
 from ostraka.transport.urls import endpoint, listen_url
 
 PEER_PORT: Final = 2380
@@ -45,7 +44,7 @@ _ONLY_FOR_MEMBERS: Final = ("initial-cluster", "initial-cluster-state")
 _ADVERTISED: Final = "initial-advertise-peer-urls"
 _RENEWAL: Final = "; if join.crt has expired or is revoked, run `ostraka init --renew`, and copy join.crt and join.key"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def with_defaults(settings: Mapping[str, Setting]) -> dict[str, Setting]:

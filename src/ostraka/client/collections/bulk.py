@@ -8,7 +8,6 @@ Evidence: tests/client/collections/test_collection_bulk.py, tests/client/collect
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -28,8 +27,9 @@ from ostraka.client.row_transaction import RowTransaction, SnapshotCompacted
 from ostraka.client.transactions import Result
 from ostraka.errors import AlreadyExists, NotExecuted, OutcomeUnknown, PartlyDeleted, PartlyStored, TooLarge
 from ostraka.system.signals import is_from_signal
+from ostraka.text import escaping_logger
 
-log: Final = logging.getLogger("ostraka.client")
+log: Final = escaping_logger("ostraka.client")
 
 BATCH_READS: Final = 126  # Keys that a batch reads. With two of the schema, they fit the default of --max-txn-ops.
 

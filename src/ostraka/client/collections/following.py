@@ -10,7 +10,6 @@ Evidence: tests/client/collections/test_follow.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Sequence
 from contextlib import suppress
@@ -32,9 +31,10 @@ from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.watch import MAX_RETRY_PAUSE, AsyncWatch, Bookmark, Event
 from ostraka.errors import Compacted, EventsLost, FutureRevision, OstrakaError
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 
-log: Final = logging.getLogger("ostraka.client")
+log: Final = escaping_logger("ostraka.client")
 
 BATCH_ROWS: Final = 100  # Rows after which a batch takes no further transaction.
 PROGRESS_INTERVAL: Final = 5.0  # Seconds after which the position advances without a change of rows.

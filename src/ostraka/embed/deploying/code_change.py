@@ -10,7 +10,6 @@ result. Otherwise calls are refused until f + 1 members run the old code.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import cached_property
@@ -32,6 +31,7 @@ from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.ids import Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Waits
+from ostraka.text import escaping_logger
 
 MAX_NAMED_CHANGES: Final = 3
 
@@ -40,7 +40,7 @@ _UNVERIFIED_ADVICE: Final = (
     "docs/reference/class-changes.md#repeated-calls"
 )
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Phase(Enum):

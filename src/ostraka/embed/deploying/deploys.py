@@ -10,7 +10,6 @@ newest.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from typing import Final
 
@@ -33,6 +32,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Wait, Waits
+from ostraka.text import escaping_logger
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
@@ -40,7 +40,7 @@ CONFIRM_TIME: Final[Duration] = 200 * MILLISECOND  # After an announced stop, fo
 DRAIN_TIME: Final[Duration] = 400 * MILLISECOND  # After that, for the calls that are still on their way.
 MAX_STOPPED_RUNS: Final = 64  # While a web server stops, each of its workers may run the member for a moment.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Deploys:

@@ -7,7 +7,6 @@ Evidence: tests/embed/test_failed_deploys.py.
 
 from __future__ import annotations
 
-import logging
 from enum import Enum, auto
 from typing import Final
 
@@ -16,8 +15,9 @@ from ostraka.embed.deploying.deploy_context import DeployContext
 from ostraka.embed.replica.checkpoints import Checkpoint
 from ostraka.embed.state.error_texts import without_values
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class TrialState(Enum):

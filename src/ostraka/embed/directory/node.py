@@ -40,11 +40,12 @@ from ostraka.server.tasks.downtime import is_alone
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.log_directory import DirectoryFiles, log_directory
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.unix import connect_unix
 from ostraka.transport.urls import UNIX
 
-creation_log = logging.getLogger("ostraka.created")
+creation_log = escaping_logger("ostraka.created")
 creation_log.setLevel(logging.WARNING)  # Also in a command, which hides the member's other warnings.
 
 

@@ -6,7 +6,6 @@ a checkpoint, `deploying.checkpointer` sends it, and the database stores it when
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 import msgspec
@@ -14,8 +13,9 @@ import msgspec
 from ostraka.embed.replica.executor import Executor
 from ostraka.embed.replica.journal import Extent, Journal
 from ostraka.embed.replica.saving import CheckpointWriter
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class PendingCheckpoint(msgspec.Struct):

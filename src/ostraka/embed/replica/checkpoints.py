@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import Final
 
@@ -16,11 +15,12 @@ from ostraka.embed.state.fields import LostFields, Renamed, refuse_foreign_field
 from ostraka.embed.state.layouts import Layout
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
+from ostraka.text import escaping_logger
 
 _HEADER: Final = ""  # The header is stored like an object with this name.
 ROW_BYTES: Final = 256 << 10  # Maximum size of a row of a checkpoint.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Header(msgspec.Struct, array_like=True):

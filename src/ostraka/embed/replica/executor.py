@@ -7,7 +7,6 @@ A passive member also fails if it can't load the checkpoint. Each load begins wi
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -33,8 +32,9 @@ from ostraka.embed.replica.outcome_record import OutcomeRecord
 from ostraka.embed.replica.results import KeptResults, LocalResults, Results
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Diverged(OstrakaError):

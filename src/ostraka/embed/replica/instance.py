@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Any, Final
 from zlib import crc32
 
@@ -11,8 +10,9 @@ from ostraka.embed.replica.signals import is_from_signal
 from ostraka.embed.state.error_texts import without_values
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class ReplicatedObject:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import random
 from collections.abc import Callable, Mapping
 
@@ -24,8 +23,9 @@ from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.process_stats import ProcessStats
 from ostraka.server.rpc.keyspaces.backups import StartBackup
 from ostraka.server.tasks.disk_space import Reserves
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Platform:

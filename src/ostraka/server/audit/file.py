@@ -10,7 +10,6 @@ Evidence: tests/server/audit/test_file.py.
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import stat
 import threading
@@ -25,6 +24,7 @@ from ostraka.server.audit.lines import MAX_LINE_BYTES
 from ostraka.system.files import NO_BLOCK, set_blocking
 from ostraka.system.links import open_checked
 from ostraka.system.users import protect_file
+from ostraka.text import escaping_logger
 
 STANDARD_OUTPUT: Final = Path("-")
 MAX_QUEUED_BYTES: Final = 16 << 20  # Lines that wait for the disk. Further ones are dropped.
@@ -35,7 +35,7 @@ _TOLERATED_ERRORS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EIO)  # They may p
 _STDOUT_DESCRIPTOR: Final = 1
 _STDERR_DESCRIPTOR: Final = 2
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class AuditFile:

@@ -10,7 +10,6 @@ Evidence: tests/server/audit/test_calls.py.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
@@ -35,6 +34,7 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import DEFAULT, SHARDED_METHODS
 from ostraka.server.rpc.steps import Reply
+from ostraka.text import escaping_logger
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
@@ -54,7 +54,7 @@ _SETTING_WRITES: Final = ("KV/", "Transactions/", "Buckets/Change")  # They chan
 _address_text: Final = lru_cache(MAX_CALLERS)(shown_address)
 _parse_put_response: Final = etcd.PutResponse.FromString
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class AuditLog:

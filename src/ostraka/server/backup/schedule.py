@@ -12,7 +12,6 @@ Evidence: tests/server/tasks/test_scheduled_backups.py. Design: docs/decisions/0
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -36,6 +35,7 @@ from ostraka.server.basics.config import FULL_BACKUP_INTERVAL, BackupSettings
 from ostraka.server.basics.records import BackupState, trusted_details
 from ostraka.server.monitoring.checks import BACKUP_OVERDUE
 from ostraka.server.rpc.member import Member
+from ostraka.text import escaping_logger
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 START_DELAY: Duration = 3 * SECOND  # The time in which a starting member hears the reports of the others.
@@ -71,7 +71,7 @@ _SPACE_ADVICE: Final = (
 _MAKE_SPACE: Final = "enlarge the volume of --backup-dir, or delete other files on it; its log has the details"
 _ALLOW_DELETIONS: Final = "allow the members' deletions in --backup-dir, which otherwise grows without limit"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def failure_problem(failure: str, age: float) -> Problem:

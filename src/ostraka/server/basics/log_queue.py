@@ -21,11 +21,12 @@ from queue import SimpleQueue
 from typing import Final, TextIO
 
 from ostraka.server.basics.log_rotation import RotatingFile
+from ostraka.text import escaping_logger
 
 MAX_QUEUED_MESSAGES: Final = 10_000  # Further ones are dropped.
 MAX_WAIT: Final = 2.0  # Seconds for which the stop waits for an output.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.server.basics.config import LogRotation
 from ostraka.server.basics.log_rotation import FILE_MODE, RotatingFile, create_directory_of
 from ostraka.system.files import open_file
-from ostraka.text import printable
+from ostraka.text import escaping_logger, printable, printable_traceback, unescaped_message
 
 CONSOLE_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 FORMATS: Final = ("console", "json")
@@ -25,7 +25,7 @@ OPTIONS: Final = ("log_level", "log_format", "log_outputs")
 STREAMS: Final = {"stdout": "stdout", "stderr": "stderr", "default": "stderr", "systemd/journal": "stderr"}
 ZAP_LEVELS: Final = {"WARNING": "warn", "CRITICAL": "fatal"}  # The names of levels that differ in etcd's log.
 
-ready_log = logging.getLogger("ostraka.ready")  # Its line appears at every log level, since scripts wait for it.
+ready_log = escaping_logger("ostraka.ready")  # Its line appears at every log level, since scripts wait for it.
 
 
 class ConsoleFormatter(logging.Formatter):
@@ -35,7 +35,7 @@ class ConsoleFormatter(logging.Formatter):
         return printable(super().formatMessage(record))
 
     def formatException(self, ei: Any) -> str:
-        return "\n".join(f"  {printable(line)}" for line in super().formatException(ei).split("\n"))
+        return printable_traceback(super().formatException(ei))
 
 
 class JsonFormatter(logging.Formatter):
@@ -46,7 +46,7 @@ class JsonFormatter(logging.Formatter):
             "level": ZAP_LEVELS.get(record.levelname, record.levelname.lower()),
             "ts": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "logger": record.name,
-            "msg": record.getMessage(),
+            "msg": unescaped_message(record),
         }
         if record.exc_info:
             fields["stacktrace"] = self.formatException(record.exc_info)

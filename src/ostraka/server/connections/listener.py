@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -38,6 +37,7 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.pipeline import port_router
 from ostraka.system.loops import serve_socket, stop_reading
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
@@ -50,7 +50,7 @@ from ostraka.transport.tls_acceptor import TlsAcceptor
 if TYPE_CHECKING:
     from ostraka.server.connections.http import Http1Server
 
-log = logging.getLogger("ostraka.clients")
+log = escaping_logger("ostraka.clients")
 
 MAX_OPEN_CALLS = 1 << 14  # Open calls on all connections, roughly: each takes one to two kilobytes.
 MEAN_CALLS_PER_CONNECTION: Final = 4  # Raises `MAX_OPEN_CALLS` on a machine with capacity for many connections.

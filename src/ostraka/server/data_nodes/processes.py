@@ -14,7 +14,6 @@ Evidence: tests/process/features/test_data_nodes.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import pickle
 import socket
@@ -50,6 +49,7 @@ from ostraka.server.data_nodes.process_pages import fetch_page
 from ostraka.server.joining.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.peers.pipe import Pipe
 from ostraka.transport.peers.tcp import TcpNetwork
@@ -63,7 +63,7 @@ STOP_TIMEOUT: Final = 15.0  # Seconds between SIGTERM and SIGKILL.
 HANG_GROWTH: Final = 2  # The limit grows if a process hangs soon after its start: it may only replay long work.
 PORT_OFFSET: Final = 10  # By default, the second process has this much higher a peer port than the first.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def process_config(first: ServerConfig, number: int) -> ServerConfig:

@@ -6,7 +6,6 @@ repeats a conversion that was interrupted, and can tell it from a new `member` t
 
 from __future__ import annotations
 
-import logging
 import os
 from contextlib import closing
 from pathlib import Path
@@ -17,13 +16,14 @@ from ostraka.errors import ConfigurationError, WrongIdentity
 from ostraka.server.basics.config import ServerConfig
 from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.system.files import replace, sync_directory
+from ostraka.text import escaping_logger
 
 _OF_ETCD: Final = "member"
 _CONVERTING: Final = "member.converting"
 _CONVERTED: Final = "member.converted"
 _DATABASE: Final = "snap/db"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def has_etcd_data(data_dir: Path) -> bool:

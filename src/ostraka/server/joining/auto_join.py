@@ -10,7 +10,6 @@ Evidence: tests/clusters/test_empty_nodes.py. Design: docs/decisions/0078.
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -28,6 +27,7 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.member_changes import MemberAdd
 from ostraka.server.services.cluster.removals import may_join
 from ostraka.server.services.cluster.service import known_members
+from ostraka.text import escaping_logger
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import lacks_data
 from ostraka.transport.tls import Credentials
@@ -40,7 +40,7 @@ NEEDS_CERTIFICATE: Final = (
 )
 WAS_REMOVED: Final = "the member at its address was removed: run `ostraka member add` if you want it back"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def record_members(member: Member, config_file: Path, token: str, run_in_thread: RunInThread) -> Waits[None]:

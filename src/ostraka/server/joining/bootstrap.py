@@ -8,7 +8,6 @@ its identity from its data directory, and refuses flags that belong to another m
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -28,7 +27,7 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
 from ostraka.system.files import open_file
-from ostraka.text import shell_word
+from ostraka.text import escaping_logger, shell_word
 from ostraka.transport import clocks
 from ostraka.transport.certificates.revoked_keys import read_revoked
 from ostraka.transport.key_file import KeyFile, read_key_file
@@ -45,7 +44,7 @@ JOIN_RETRY_INTERVAL: Final = 0.5
 REMOVED_FILE: Final = "removed"  # The file that marks the data directory of a removed member.
 _PROVEN: Final = "proven by signatures\n"  # The file's second line with PBFT. Earlier releases believed any refusal.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class InitialMember(NamedTuple):

@@ -9,7 +9,6 @@ Evidence: tests/server/joining/test_discovery.py, tests/deploy/test_deploy.py. D
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
@@ -33,6 +32,7 @@ from ostraka.server.joining.waiting.ports import WaitingPorts
 from ostraka.server.joining.waiting.rule import Notice, Plan, Search
 from ostraka.storage.disk import make_directories
 from ostraka.storage.identity import FILE as IDENTITY
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.join_query import ask_roster
@@ -48,7 +48,7 @@ LATE_VOLUME_WAIT: Final = (
 
 _LISTENING: Final = waits_for("a call of other members, in case its cluster has grown", "wait for a few seconds")
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:

@@ -6,7 +6,6 @@ Evidence: tests/embed/test_growth.py.
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 import secrets
 from collections.abc import Sequence
@@ -20,12 +19,13 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.member_lifecycle import MembershipView, membership_view
 from ostraka.storage import identity
 from ostraka.storage.birth_record import Birth
+from ostraka.text import escaping_logger
 
 NO_ADDRESS: Final = ".invalid:2380"  # The end of the peer URL of a member without a port. No resolver knows the name.
 
 _GUIDE: Final = "docs/use/embedding.md#from-one-member-to-a-cluster"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def unreachable_url(data_dir: Path, restores: bool) -> str:

@@ -8,7 +8,6 @@ Evidence: tests/server/joining/test_rejoining.py, tests/soak/chart. Design: docs
 
 from __future__ import annotations
 
-import logging
 import os
 from functools import partial
 from itertools import count
@@ -24,10 +23,11 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import RESERVE_FILE
 from ostraka.system.files import replace, sync_directory
 from ostraka.system.whole_files import WholeFile
+from ostraka.text import escaping_logger
 
 REJOIN_FILE: Final = "rejoin-id"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def record_rejoin_id(member: Member, config: ServerConfig, run_in_thread: RunInThread) -> Waits[None]:

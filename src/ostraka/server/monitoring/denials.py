@@ -24,6 +24,7 @@ from ostraka.server.basics.records import MAX_DENIALS
 from ostraka.server.monitoring.call_texts import shown, shown_address, shown_keys
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
+from ostraka.text import escaping_logger
 from ostraka.translation.named_ranges import NamedRange, named_ranges
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
@@ -37,7 +38,7 @@ SECRET_KEYS_TIME: Final = 3600 * SECOND  # Operators set such a limit for slow c
 
 _PROBE: Final = "/ostraka.v1.Keyspaces/List"  # Each client of a sharded keyspace calls it, and accepts a denial.
 
-log = logging.getLogger(__name__)
+log = escaping_logger(__name__)
 log.addHandler(logging.NullHandler())  # A program that embeds a member prints keys only if it has set up logging.
 
 

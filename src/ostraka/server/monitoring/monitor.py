@@ -38,11 +38,12 @@ from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
 from ostraka.server.rpc.member import Member
 from ostraka.system.error_texts import mentions
+from ostraka.text import escaping_logger
 from ostraka.transport.peers.peer_network import PeerNetwork
 
 MAX_REMOVED: Final = 16  # Removed nodes whose records are kept.
 
-log = logging.getLogger("ostraka.events")
+log = escaping_logger("ostraka.events")
 
 
 class Monitor:

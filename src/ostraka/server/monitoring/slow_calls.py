@@ -19,6 +19,7 @@ from ostraka.node.scheduling.accounts import Account
 from ostraka.server.monitoring.call_texts import shown, shown_address, shown_keys
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
+from ostraka.text import escaping_logger
 from ostraka.translation.named_ranges import named_ranges
 from ostraka.transport.http2.errors import Status
 
@@ -27,7 +28,7 @@ MAX_LOGGED_PER_CALLER: Final = 2
 
 _SERVICES: Final = ("KV", "Lease", "Transactions", "Buckets", "Signed")  # Locks and administration wait by design.
 
-log = logging.getLogger("ostraka.server.slow")
+log = escaping_logger("ostraka.server.slow")
 log.addHandler(logging.NullHandler())  # A program that embeds a member prints keys only if it has set up logging.
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import gc
-import logging
 import os
 import signal
 import sys
@@ -44,6 +43,7 @@ from ostraka.system.error_texts import mentions
 from ostraka.system.loops import loop_factory
 from ostraka.system.processes import HANGUP, on_signal, restart
 from ostraka.system.users import access_advice
+from ostraka.text import escaping_logger
 
 SWITCH_INTERVAL: Final = 0.0005  # Seconds.
 RESTART_AFTER_FULL_DISK: Final = -1  # In place of an exit code: restart this process once the disk has space.
@@ -52,7 +52,7 @@ RESTART_DELAY: Final = 1.0  # Seconds. A thin volume can be full although its fi
 Join = Callable[[], Awaitable[bootstrap.JoinInfo]]
 """Adds a new data node to its cluster."""
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def tune_garbage_collector() -> None:

@@ -16,7 +16,6 @@ Design: docs/decisions/0090-an-address-is-a-path-or-endpoints.md.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable
@@ -29,6 +28,7 @@ from ostraka.storage.disk import LOCK
 from ostraka.system.files import OPENER
 from ostraka.system.links import open_checked
 from ostraka.system.locks import lock, unlock
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.urls import SOCKET as SOCKET
 from ostraka.transport.urls import UNIX
@@ -42,7 +42,7 @@ HANDOVER_TIMEOUT = 15.0  # Seconds in which a worker must finish its calls, and 
 HANDOVER_INTERVAL: Final = 0.02  # Seconds between two attempts to get a lock.
 FIRST_WORKER_INTERVAL: Final = 1.0  # Seconds between two checks for a directory's first worker.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 def is_locked(path: Path, any_kind: bool = False) -> bool:

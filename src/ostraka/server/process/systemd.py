@@ -6,7 +6,6 @@ The protocol is that of sd_notify(3): datagrams to the Unix socket that NOTIFY_S
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import socket
 import time
@@ -14,8 +13,9 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ostraka.system.sockets import UNIX_FAMILY
+from ostraka.text import escaping_logger
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class SystemdNotifier:

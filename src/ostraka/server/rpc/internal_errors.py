@@ -12,16 +12,16 @@ Evidence: tests/server/rpc/test_internal_errors.py, tests/process/clients/test_a
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.node.host import Host
 from ostraka.server.rpc.calls import MethodStats
+from ostraka.text import escaping_logger
 from ostraka.transport.http2.errors import Status
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class InternalErrors:

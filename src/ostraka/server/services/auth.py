@@ -8,7 +8,6 @@ Evidence: tests/server/auth/test_auth.py; tests/differential/test_auth_against_e
 
 from __future__ import annotations
 
-import logging
 from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
@@ -34,11 +33,12 @@ from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
 from ostraka.server.rpc.pipeline import Methods
 from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
+from ostraka.text import escaping_logger
 from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
 from ostraka.translation.users import COMMANDS
 from ostraka.transport.http2.errors import Status
 
-log = logging.getLogger("ostraka.auth")
+log = escaping_logger("ostraka.auth")
 
 PATH: Final = "/etcdserverpb.Auth/"
 MAX_NAME_BYTES: Final = 32768  # In a backup, each name is a key of bbolt, which allows no longer ones.

@@ -12,7 +12,6 @@ Evidence: tests/server/tasks/test_corruption_check.py, tests/clusters/test_corru
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -34,6 +33,7 @@ from ostraka.server.basics.config import CorruptionChecks
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict
+from ostraka.text import escaping_logger
 
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
 """The time after which a node serves clients although its replicas could not be compared."""
@@ -45,7 +45,7 @@ PERMIT_TIMEOUT: Final[Duration] = 600 * SECOND
 
 _ADVICE: Final = "writes are refused until `ostraka alarm disarm`: see docs/reference/damaged-data.md"
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class CorruptionCheck:

@@ -16,7 +16,6 @@ the table's files.
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import time
 from collections.abc import Callable, Iterable
@@ -45,6 +44,7 @@ from ostraka.storage.table.table import STORE_DIRECTORY
 from ostraka.system.files import free_bytes, volume_bytes
 from ostraka.system.links import open_checked
 from ostraka.system.whole_files import directory_size
+from ostraka.text import escaping_logger
 
 MIN_FREE_BYTES: Final = 96 << 20
 """Free bytes below which a disk counts as full: a flush of the table must still fit."""
@@ -82,7 +82,7 @@ _CATCH_UP: Final = "catch up for quota"  # The key of a task.
 _QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
 _FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Reserves:

@@ -9,7 +9,6 @@ Evidence: tests/clusters/test_bootstrap.py. Design: docs/decisions/0012-versions
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -61,9 +60,10 @@ from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.storage.birth_record import Birth
+from ostraka.text import escaping_logger
 from ostraka.transport.urls import with_tls
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 HOLDS_VERSION: Final = "version held"  # The key of this problem in `Host.problems`.
 

@@ -6,7 +6,6 @@ disk. So the server does not start if the directory is missing or belongs to ano
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +15,9 @@ from ostraka.storage.disk import Disk, Done, Failed, File, Loaded, make_director
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 from ostraka.system.files import OPENER
-from ostraka.text import shell_word
+from ostraka.text import escaping_logger, shell_word
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 FILE: Final = "log-directory"
 _LOG_NAMES: Final = ("wal-", "wal.", "damaged-wal-")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -26,6 +25,7 @@ from ostraka.storage.rocks.writeback import Writeback
 from ostraka.storage.table.damage import opening_error, storage_error
 from ostraka.storage.table.table import MEMTABLE_BYTES, Compacted
 from ostraka.system.whole_files import directory_size
+from ostraka.text import escaping_logger
 
 MEMTABLE_BLOOM_RATIO: Final = 0.005
 """Size of a memtable's Bloom filter, as a fraction of the memtable's size. Rows of 300 bytes have 12 bits each."""
@@ -85,7 +85,7 @@ SPARE: Final = 64 << 20
 MIN_SPARE: Final = 1 << 20
 """For a smaller database, its own size is enough, but at least these bytes."""
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class Compactor:

@@ -10,7 +10,6 @@ Each `PeerConnection` becomes a link after its `handshake`.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import ssl
 from collections import defaultdict
@@ -24,6 +23,7 @@ import msgspec
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import Index, NodeId
 from ostraka.system.loops import serve_socket
+from ostraka.text import escaping_logger
 from ostraka.transport import clocks
 from ostraka.transport.peers import wire
 from ostraka.transport.peers.dialing import dial, is_refusal, show_certificate
@@ -52,7 +52,7 @@ MAX_REPORT_DELAY = 0.1  # Seconds for which the report of a lost connection wait
 assert FIRST_CALLS_TIMEOUT < PEER_TIMEOUT, "a handshake waits for the first calls"
 
 
-log = logging.getLogger("ostraka.peers")
+log = escaping_logger("ostraka.peers")
 
 
 class TcpNetwork:

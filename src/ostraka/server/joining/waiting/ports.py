@@ -9,7 +9,6 @@ Evidence: tests/server/joining/test_waiting.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -22,7 +21,7 @@ from ostraka.server.basics.config import ServerConfig
 from ostraka.server.connections.ports import Ports
 from ostraka.server.joining import bootstrap
 from ostraka.system.loops import serve_socket
-from ostraka.text import printable
+from ostraka.text import escaping_logger, printable
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import TlsAcceptor
 
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 WARNING_DELAY = 1.0  # Seconds for which a reason must last. An ordinary start passes through several.
 WARNING_INTERVAL: Final = 60.0  # Seconds after which the same warning is repeated.
 
-log = logging.getLogger("ostraka.server")
+log = escaping_logger("ostraka.server")
 
 
 class WaitingPorts:

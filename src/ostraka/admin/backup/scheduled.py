@@ -93,9 +93,7 @@ class _Report(Reporter):
 def save_scheduled(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
     """Save a scheduled backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
-    real_path = os.path.realpath(location.path) if isinstance(location, Directory) else ""
-    record = read_record(path, job.location, real_path)
-    record.real_path = real_path
+    record = _record_of(job, location)
     report = report or _Report()
     disk = path.name.encode()
     cache = cache or SaverCache()
@@ -219,6 +217,13 @@ def _reserve_name(location: Location, survey: Survey, job: BackupJob, marker: by
             if {name + COMPLETE, name + INCOMPLETE}.isdisjoint(location.names(name)):  # A save may have come between.
                 return name
     raise Refused(f"{job.location} has a backup {name} already: give each cluster its own --backup-dir")
+
+
+def _record_of(job: BackupJob, location: Location) -> BackupRecord:
+    real_path = os.path.realpath(location.path) if isinstance(location, Directory) else ""
+    record = read_record(Path(job.record), job.location, real_path)
+    record.real_path = real_path
+    return record
 
 
 def _require_files(location: Location, name: str, manifest: Manifest, names: set[str]) -> None:

@@ -17,6 +17,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.kv import AsyncKV
 from ostraka.client.operations import Key
 from ostraka.client.running_work import RunningWork
+from ostraka.client.scopes import outside_transactions
 from ostraka.client.transactions import AsyncFunction, AsyncTransaction
 from ostraka.client.watch import AsyncWatch
 
@@ -71,7 +72,8 @@ def is_closed(client: LayerClient) -> bool:
 
 def in_background(client: LayerClient, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a task, which is cancelled when the client is closed. Raises NotExecuted if it is already closed."""
-    return client._calls.in_background(work)
+    with outside_transactions():  # The task may call a function of the program.
+        return client._calls.in_background(work)
 
 
 def streams_of(watch: AsyncWatch[Any]) -> int:

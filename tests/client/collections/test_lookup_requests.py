@@ -9,6 +9,7 @@ import pytest
 from ostraka.api.mapped_ranges import MAX_MAPPING_BYTES
 from ostraka.client import AsyncClient, Client
 from ostraka.client.collections import lookup
+from ostraka.client.scopes import outside_transactions
 from ostraka.errors import Conflict, Refused
 from ostraka.server.services.kv import mapping, ranges
 from tests.costs.one_member import simulate
@@ -154,7 +155,8 @@ def test_a_transaction_conflicts_with_a_change_of_a_found_row():
         with pytest.raises(Conflict):
             async with client.transaction() as t:
                 assert await bookings.within(t).find(guest="ann") == ROWS
-                await bookings.put(Booking(3, "ann", "changed"))
+                with outside_transactions():
+                    await bookings.put(Booking(3, "ann", "changed"))
                 await t.put("other", "")
 
 

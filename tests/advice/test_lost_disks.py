@@ -6,10 +6,13 @@ import re
 import shutil
 import threading
 import time
+from pathlib import Path
 
 import pytest
 
 from ostraka.api import etcd
+from ostraka.cli.init import users
+from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.server.joining.bootstrap import JOIN_TIMEOUT
 from tests.deploy.manual import PAGES, commands_of
 from tests.deploy.shipped import procedure, with_dates
@@ -136,6 +139,34 @@ def test_members_that_return_after_a_recovery_serve_nothing_and_are_reported(ope
     for each in missing:
         each.kill()
     until(lambda: not {"certificate", "history"} & {finding["kind"] for finding in operator.findings()})
+
+
+def test_keys_are_revoked_beside_suspended_members_and_another_recovery_has_their_data(operator, monkeypatch):
+    first, *missing = operator.found()
+    first.stop()
+    operator.do("put written late")
+    for each in missing:
+        each.kill()
+    shutil.move(first.data, "old")
+    operator.do(f"recover old --data-dir {first.data} --without-keyspaces")
+    first = operator.start("n1")
+    file, swap = SettingsFile(Path("cluster/admin/client.yaml")), (first.endpoint, missing[0].endpoint)
+    file.path.write_bytes(file.edited({"endpoints": dict([swap, swap[::-1]])}))  # A suspended member comes first.
+    for each in missing:
+        each.start()
+    until(lambda: all("was recovered from this cluster" in each.output() for each in missing))
+    # A client avoids the endpoints that have refused a call, unless they connect late. So the list is its first call.
+    monkeypatch.setattr(users, "with_revocations", lambda issuer, *_: issuer)
+    for each in missing * 2:  # They are still among the endpoints, and list themselves as members.
+        assert "is revoked" in operator.do(f"init --revoke {each}")
+    assert not operator.do("get written")
+
+    for each in (first, *missing):
+        each.stop()
+    shutil.move(first.data, "given-up")
+    operator.do(f"recover old {missing[0].data} {missing[1].data} --data-dir {first.data} --without-keyspaces")
+    operator.start("n1")
+    assert "late" in operator.do("get written")
 
 
 def found_with_data_nodes(operator, options=""):

@@ -372,7 +372,7 @@ def test_wrong_shared_settings_are_refused_before_a_member_is_added(shared, monk
 def test_shared_settings_with_a_wrong_value_cause_a_warning(shared, warning, monkeypatch, capsys):
     added = etcd.Member(ID=4, peerURLs=["https://db4.example:2380"])
     monkeypatch.setattr("ostraka.cli.init.command.members_of", lambda _: [added])
-    monkeypatch.setattr("ostraka.cli.init.command._nodes", lambda _: [])
+    monkeypatch.setattr("ostraka.cli.init.command.nodes_of", lambda _: [])
     monkeypatch.setattr("ostraka.cli.init.users.with_revocations", lambda issuer, *_: issuer)
     Path("cluster/admin/members.yaml").write_text(shared)
     assert main(["init", "--add-member", "db4.example"]) == 0

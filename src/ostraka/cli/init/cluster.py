@@ -22,5 +22,11 @@ def members_of(client: Client) -> Sequence[Any]:
     return list(call_when_ready(client, "/etcdserverpb.Cluster/MemberList", request, DEFAULT_TIMEOUT).members)
 
 
+def nodes_of(client: Client) -> Sequence[Any]:
+    """The present members and data nodes. Unlike the list for monitoring, no suspended or lagging node gives it."""
+    request = etcd.NodeListRequest(linearizable=True)
+    return list(call_when_ready(client, "/ostraka.v1.Nodes/List", request, DEFAULT_TIMEOUT).nodes)
+
+
 def endpoints_of(members: Sequence[Any]) -> list[str]:
     return sorted(url for member in members for url in member.clientURLs)

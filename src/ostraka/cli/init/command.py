@@ -17,7 +17,7 @@ from ostraka.cli.argument_types import integer
 from ostraka.cli.exit_codes import DONE, NOT_DONE, print_error
 from ostraka.cli.init import kubernetes, moving, node_keys, users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS, hosts_of, read_certificate
-from ostraka.cli.init.cluster import connect, endpoints_of, members_of
+from ostraka.cli.init.cluster import connect, endpoints_of, members_of, nodes_of
 from ostraka.cli.init.folders import (
     ADMIN,
     CLIENT_FILE,
@@ -274,7 +274,7 @@ def _create(options: argparse.Namespace) -> None:
 
 
 def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    members, nodes = members_of(client), _nodes(client)
+    members, nodes = members_of(client), nodes_of(client)
     if running := _running_at(options.add_member, nodes, is_member=True):
         print(f"{running} runs at this address already; nothing was changed.")
         return
@@ -352,7 +352,7 @@ def _record_members(directory: Path, members: Sequence[Any]) -> None:
 
 
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    endpoints, nodes = endpoints_of(members_of(client)), _nodes(client)
+    endpoints, nodes = endpoints_of(members_of(client)), nodes_of(client)
     if running := _running_at(options.add_data_node, nodes, is_member=False):
         print(f"{running} runs at this address already; nothing was changed.")
         return
@@ -424,10 +424,6 @@ def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:
                 "give another HOST:PORT, or see docs/operate/members.md to replace a lost member"
             )
     return address
-
-
-def _nodes(client: Client) -> Sequence[Any]:
-    return list(client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
 
 
 def _free_name(letter: str, directory: Path, used: Sequence[str]) -> str:

@@ -9,9 +9,8 @@ from typing import Final
 
 from ostraka.cli.init import kubernetes, users
 from ostraka.cli.init.certificates import generation_of, name_of, read_certificate
-from ostraka.cli.init.cluster import connect
+from ostraka.cli.init.cluster import connect, nodes_of
 from ostraka.cli.init.folders import Issuer
-from ostraka.client.diagnosis import list_nodes
 from ostraka.database.access.auth import ROOT
 from ostraka.database.access.revocations import FIRST_GENERATION
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
@@ -27,7 +26,7 @@ def revoke(issuer: Issuer, folder: Path) -> list[str]:
     if kubernetes.is_used(directory):
         raise ConfigurationError("all pods share this key: if it has leaked, move the data to a new cluster")
     with connect(directory) as client:
-        issuer, nodes = users.with_revocations(issuer, directory, client), list_nodes(client)
+        issuer, nodes = users.with_revocations(issuer, directory, client), nodes_of(client)
         if any(node.name == name for node in nodes):
             raise Refused(f"{name} is a node of the cluster, and needs its key: remove it first; nothing was done")
         is_known = key in issuer.revoked

@@ -194,8 +194,9 @@ def _superseded(names: Iterable[str]) -> Problem:
     return Problem(
         f"the node at the address of {_listed(names)} was recovered from this cluster, and has taken its place",
         "stop this member, and take it out of all endpoints; to return to this cluster instead, stop the recovered "
-        f"one, delete the files `{FILE_PREFIX}*` in the members' data directories, and restart the members "
-        "(docs/reference/copied-disks.md)",
+        f"one, and start its members on their old data directories, or delete the files `{FILE_PREFIX}*` in those of "
+        "the suspended members, and restart them; if their keys were revoked, only another recovery from their data "
+        "works (docs/reference/copied-disks.md)",
         outage=True,
     )
 

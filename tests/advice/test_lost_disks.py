@@ -148,7 +148,8 @@ def test_keys_are_revoked_beside_suspended_members_and_another_recovery_has_thei
     for each in missing:
         each.kill()
     shutil.move(first.data, "old")
-    operator.do(f"recover old --data-dir {first.data} --without-keyspaces")
+    printed = operator.do(f"recover old --data-dir {first.data} --without-keyspaces")
+    assert "Missing members: n2, n3" in printed and "ostraka init --revoke" in printed
     first = operator.start("n1")
     file, swap = SettingsFile(Path("cluster/admin/client.yaml")), (first.endpoint, missing[0].endpoint)
     file.path.write_bytes(file.edited({"endpoints": dict([swap, swap[::-1]])}))  # A suspended member comes first.
@@ -160,6 +161,7 @@ def test_keys_are_revoked_beside_suspended_members_and_another_recovery_has_thei
     for each in missing * 2:  # They are still among the endpoints, and list themselves as members.
         assert "is revoked" in operator.do(f"init --revoke {each}")
     assert not operator.do("get written")
+    assert any(each["advice"].startswith("stop this member") for each in operator.findings())
 
     for each in (first, *missing):
         each.stop()

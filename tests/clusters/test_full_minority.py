@@ -79,7 +79,9 @@ def test_a_full_member_is_reported_also_while_it_is_down_and_returns_with_space(
 
     full.stop()
     keeps_putting(client.put)
-    assert findings(cluster).keys() == {"down", "endpoint", "full_disk"}
+    found = findings(cluster)
+    assert found.keys() == {"down", "endpoint", "full_disk"}
+    assert found["down"]["advice"].startswith("first make room on its disk")
     full.start()  # It must not raise the alarm before it has heard the others.
     keeps_putting(client.put)
 

@@ -105,7 +105,8 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     is_pbft = any(node.health and node.health.tolerated_faults for node in nodes)
     left = [node for node in running if node.votes]
     has_quorum = len(left) >= _quorum(sum(node.votes for node in nodes), left)
-    down_findings = [_down(node, is_pbft, has_quorum) for node in down]
+    full = {name for finding in reported if finding.kind == "full_disk" for name in finding.where}
+    down_findings = [_down(node, is_pbft, has_quorum, node.name in full) for node in down]
     locations: dict[Finding, set[str]] = {}
     for finding in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
         locations.setdefault(replace(finding, where=()), set()).update(finding.where)
@@ -136,7 +137,7 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 
 
-def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool) -> Finding:
+def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool, is_full: bool) -> Finding:
     if not node.name:
         what = "this member has not started yet, or has stopped before it could join"
         return Finding("down", what, "start it, or remove it" if has_quorum else "start it", where=(node.id,))
@@ -150,6 +151,8 @@ def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool) -> Finding:
     else:
         repair = "run `ostraka node remove NAME`, and start it with an empty data directory"
     advice = "check the process, its machine and the network"
+    if is_full:
+        advice = f"first make room on its disk, since a full node waits for that; if it does not return, {advice}"
     if has_quorum:  # Otherwise the answering node may be the one that is cut off, and no repair could work.
         advice = f"{advice}; if its disk is lost, {repair}"
     return Finding("down", "down, or unreachable", advice, where=(node.name,))

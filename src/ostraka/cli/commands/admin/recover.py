@@ -153,6 +153,8 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
     print(
         "Never start the members of the old cluster again. Fence the missing ones, and take them out of all endpoints."
     )
+    if recovered.missing_members():
+        print("In a cluster from `ostraka init`, revoke the key of each missing one with `ostraka init --revoke NAME`.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     remaining = [node for node in nodes.known(recovered.catalog) if node.state is not NodeState.REMOVED]
     if data_nodes := sorted(node.name for node in remaining if not node.is_member):
@@ -471,7 +473,7 @@ def _report(recovered: Recovered, saves_keyspaces: bool) -> Iterator[str]:
         names = ", ".join(bucket.name for bucket in recovered.buckets.buckets)
         yield f"NOT IN THE NEW CLUSTER: the values of the buckets {names}: {advice}"
     if missing := recovered.missing_members():
-        yield printable(f"Missing members: {', '.join(missing.values())}")
+        yield printable(f"Missing members: {', '.join(sorted(missing.values()))}")
     yield from _doubts(recovered.losses)
     yield from _structures(recovered.structures)
     if recovered.needs_lock:

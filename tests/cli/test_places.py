@@ -68,6 +68,9 @@ def test_a_variable_with_a_password_for_root_begins_no_open_database(variable):
     assert config_of(**{variable: ""}) == config_of()
     [warning] = [text for text in configure([], {variable: ""})[1] if variable in text]
     assert "ostraka auth enable" in warning and "did you mean" not in warning
+    fill("default.ostraka")
+    [doubt] = config_of(**{variable: "sesame"}).doubts
+    assert variable in doubt and "sesame" not in doubt
 
 
 def test_a_misspelt_variable_does_no_harm_beside_the_right_setting():
@@ -110,7 +113,7 @@ def test_a_relative_directory_in_a_file_serves_only_where_it_has_data(monkeypatc
             config_of(file=file)
 
 
-@pytest.mark.parametrize("name", ["data-dir", "config-file", "backup-dir", "audit-log", "join"])
+@pytest.mark.parametrize("name", ["data-dir", "config-file", "backup-dir", "join"])
 def test_a_setting_without_its_value_begins_no_database(name):
     variable = f"OSTRAKA_{name.upper().replace('-', '_')}"
     for flags, variables in (([f"--{name}", ""], {}), ([f"--{name}="], {}), ([], {variable: ""})):
@@ -120,10 +123,15 @@ def test_a_setting_without_its_value_begins_no_database(name):
     assert served(f"--{name}=") == b"value" and config_of(f"--{name}=").doubts
 
 
-@pytest.mark.parametrize("file", ["", "# name: n1", "name: n1\nbackup-dir:", "name: n1\naudit-log: ''"])
+@pytest.mark.parametrize("file", ["", "# name: n1", "name: n1\nbackup-dir:"])
 def test_a_file_that_has_lost_its_values_begins_no_database(file):
     with pytest.raises(ConfigurationError, match=r"has no (settings|value)"):
         config_of("--data-dir=data", file=file)
+
+
+def test_an_empty_audit_log_is_off():
+    configs = [config_of("--audit-log="), config_of(OSTRAKA_AUDIT_LOG=""), config_of(file="name: n1\naudit-log: ''")]
+    assert [(config.audit_log, config.doubts) for config in configs] == [(None, ())] * 3
 
 
 def test_empty_values_that_mean_something_are_accepted():

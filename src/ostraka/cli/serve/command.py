@@ -112,7 +112,7 @@ def _find_data(
     if default := environment.get(f"{DEFAULT_PREFIX}DATA_DIR"):
         config = _with_earlier_data(config, settings, default)
         _refuse_nested_data(config, config.data_dir / Path(default).name)
-    config = check_places(config, settings)
+    config = check_places(config, settings, environment)
     return with_exported_directory(config, settings, environment, warnings)
 
 

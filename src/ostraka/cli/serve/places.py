@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.cli.serve.settings import NEVER_EMPTY, PLACES, Setting
+from ostraka.cli.serve.settings import NEVER_EMPTY, PLACES, Setting, root_password_doubts
 from ostraka.errors import ConfigurationError
 from ostraka.model.paths import CONFIG_DIR, empty_doubt, spelling_doubt, without_blanks
 from ostraka.server.basics.config import ServerConfig
@@ -28,12 +28,12 @@ _COMMENT: Final = re.compile(r"\s#.*")
 _VARIABLE: Final = re.compile(r"(^|/)\$[{A-Za-z_]")
 
 
-def check_places(config: ServerConfig, settings: Mapping[str, Setting]) -> ServerConfig:
+def check_places(config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str]) -> ServerConfig:
     """The configuration with its `doubts`. Raises ConfigurationError if the node might miss its data or its backups."""
     # The node's data does not show that its backups reach their volume.
     if (backups := settings.get("backup-dir")) and backups.text != without_blanks(backups.text):
         raise ConfigurationError(f"{_spelling_doubt(backups)}, and move any backups to the corrected place")
-    doubts = tuple(filter(None, _doubts(settings)))
+    doubts = (*filter(None, _doubts(settings)), *root_password_doubts(environment))
     with suppress(OSError):  # The server reports an unreadable directory, with advice.
         for other in settings["data-dir"].overridden if "data-dir" in settings else ():
             if has_data(config, Path(other.text)):

@@ -27,7 +27,7 @@ CLIENT_VARIABLES = tuple(
 TEST_VARIABLES = "OSTRAKA_TEST_"  # The prefix of variables for tests.
 PLACES = ("data-dir", "wal-dir", "backup-dir")  # The flags that `places` checks.
 ROOT_PASSWORDS = ("root-password", "root-password-file")  # In Bitnami's image, their variables turn on the login.
-NEVER_EMPTY = ("data-dir", "config-file", "backup-dir", "audit-log", "join")  # `places` doubts an empty value of these.
+NEVER_EMPTY = ("data-dir", "config-file", "backup-dir", "join")  # `places` doubts an empty value of these.
 TRUE = ("1", "t", "T", "true", "TRUE", "True")
 FALSE = ("0", "f", "F", "false", "FALSE", "False")
 
@@ -144,14 +144,8 @@ def _from_environment(
                     settings[name] = Setting(text, variable)
                 continue
             if name in ROOT_PASSWORDS:
-                problem = (
-                    f"{variable} has no effect, so the database could be open to all clients: remove it, and enable "
-                    "users with `ostraka user add root` and `ostraka auth enable`, unless you have done so; see "
-                    "docs/operate/users.md#enable-users"
-                )
-                if environment[variable]:
-                    raise ConfigurationError(problem)
-                warnings.append(problem)
+                if not environment[variable]:  # With a value, it is one of the `root_password_doubts`.
+                    warnings.append(_no_effect(variable))
                 continue
             warnings.append(f"unrecognized environment variable {variable}: it is ignored{suggestion(name, '')}")
             # Images and scripts for etcd have variables of their own, such as ETCD_CONF_FILE.
@@ -165,6 +159,21 @@ def _from_environment(
     for name in sorted(misspelt.keys() - settings.keys() - flags.keys() - IGNORED.keys()):
         raise ConfigurationError(misspelt[name])
     return settings
+
+
+def root_password_doubts(environment: Mapping[str, str]) -> list[str]:
+    """A doubt for each variable that gives root a password in Bitnami's image, and not here."""
+    prefixes = (*PREFIXES, DEFAULT_PREFIX)
+    variables = [prefix + name.upper().replace("-", "_") for prefix in prefixes for name in ROOT_PASSWORDS]
+    return [_no_effect(variable) for variable in variables if environment.get(variable)]
+
+
+def _no_effect(variable: str) -> str:
+    return (
+        f"{variable} has no effect, so the database could be open to all clients: remove it, and enable users with "
+        "`ostraka user add root` and `ostraka auth enable`, unless you have done so; see "
+        "docs/operate/users.md#enable-users"
+    )
 
 
 def _overriding(setting: Setting, other: Setting) -> Setting:

@@ -152,7 +152,7 @@ def test_a_restore_is_killed_at_each_step_while_newer_backups_appear(lost, way, 
         while "is restored" not in (shown := lost.run(*words, code=None)):
             assert "ostraka: " not in shown
         assert "is newer" in shown
-        assert "has the whole backup already" in lost.run("backup", "restore", tmp_path / "saved", code=1)
+        assert "from this backup before" in lost.run("backup", "restore", tmp_path / "saved", code=1)
     until(lost.nodes[0].is_ready, 300)
     assert len(killed) >= 7 and value_in(lost) == b"chosen"
     assert lost.client(keyspace="orders").get("order").value == b"paid"

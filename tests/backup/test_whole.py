@@ -153,7 +153,7 @@ def test_everything_is_restored_into_a_cluster_of_another_size(old, size, tmp_pa
             with new.client(keyspace=keyspace) as client, pytest.raises(Compacted):
                 client.range("a", revision=10**9)
         new.notes.add("d")
-        assert new.run(f"backup restore {old.backup} {ROOT}") == 0
+        assert new.run(f"backup restore {old.backup} {ROOT}") == 1
     if size == 1:
         with new.running():
             assert new.content() == old.saved | {"notes": "abcd"}

@@ -262,8 +262,9 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
         assert (code, result) == (0, f"2 keys are restored to the keyspace {name}\n")
         assert warning.startswith("a snapshot has no settings") if name == "unused" else not warning
         assert json.loads(run("get", "--keyspace", name, "z", "-o", "json")[1])["kvs"][0]["mod_revision"] == revision
-        assert run("put", "--keyspace", name, "open", "")[0] == 0
         assert "nothing was changed" in run("keyspace", "restore", name, file)[1]
+        assert run("put", "--keyspace", name, "open", "")[0] == 0
+        assert run("keyspace", "restore", name, file)[0] == 1
     assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "data"), "--bump-revision", "0"]) == 0
     found = summary(open_backup(tmp_path / "backup"))
     assert found.total_key == 2

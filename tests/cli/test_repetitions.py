@@ -47,11 +47,36 @@ def test_a_restore_is_repeated_but_no_other_backup_is_restored(cluster, tmp_path
     assert "needs a new cluster" in run(cluster, restore, code=1)
     until(lose_data(cluster).is_ready)
     twice(cluster, restore)
-    run(cluster, "put key later")
-    assert "start a new cluster" in run(cluster, restore)
     restore_backup(cluster.client(), tmp_path / "saved")
+    run(cluster, "put key later")
+    assert "start a new cluster" in run(cluster, restore, code=1)
     assert "another backup" in run(cluster, f"backup restore {tmp_path / 'other'}", code=1)
     assert cluster.client().get("key").value == b"later"
+
+
+def test_a_restore_is_not_done_while_the_cluster_differs_from_the_backup(cluster, tmp_path):
+    cluster.found(1, RAFT)
+    changes = {
+        "del key": "put key 1",
+        "put more 1": "del more",
+        "del --keyspace orders key": "put --keyspace orders key 1",
+        "bucket add views key 1": "bucket add views key -1",
+        "keyspace create more --sharded": "keyspace delete more --yes",
+        "role delete reader": "role add reader",
+    }
+    creations = ["keyspace create orders --sharded", "bucket create views --type counter", "bucket add views key 1"]
+    for command in (*creations, "put key 1", "put --keyspace orders key 1", "role add reader"):
+        run(cluster, command)
+    run(cluster, f"backup save {tmp_path / 'saved'}")
+    until(lose_data(cluster).is_ready)
+    twice(cluster, restore := f"backup restore {tmp_path / 'saved'}")
+    for change, undo in changes.items():
+        run(cluster, change)
+        assert "is restored" not in run(cluster, restore, code=1)
+        run(cluster, undo)
+        assert UNCHANGED in run(cluster, restore)
+    run(cluster, "bucket delete views --yes")
+    assert "start a new cluster" in run(cluster, restore, code=1)
 
 
 def test_a_restore_is_not_done_if_its_location_has_a_newer_backup(cluster, tmp_path):
@@ -99,6 +124,8 @@ def test_commands_for_keyspaces_are_repeated(cluster, tmp_path):
     twice(cluster, "keyspace create copy --sharded --mirror")
     run(cluster, "keyspace create copy --sharded", code=1)
     twice(cluster, f"keyspace restore copy {tmp_path / 'saved'}")
+    run(cluster, "put --keyspace copy key 2")
+    assert "has keys already" in run(cluster, f"keyspace restore copy {tmp_path / 'saved'}", code=1)
     run(cluster, "del --keyspace copy key")
     twice(cluster, f"keyspace restore copy {tmp_path / 'saved'}")  # An emptied keyspace is filled again.
     assert run(cluster, "get --keyspace copy key") == "key\n1\n"

@@ -198,7 +198,7 @@ class RaftLife(Life):
             self.await_restore()
             command.kill()
             command = self.cluster.spawn(words, output)
-        assert command.wait(TIMEOUT) == 0 or "has the whole backup already" in output.read_text(), output.read_text()
+        assert command.wait(TIMEOUT) == 0 or "from this backup before" in output.read_text(), output.read_text()
 
     def await_restore(self):
         """Wait for some moment after the beginning of a restore."""

@@ -76,7 +76,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     """Restore a snapshot of any keyspace, or of etcd, as a new sharded keyspace. Returns the number of its keys.
 
     An existing keyspace must be empty, and gives the keys new revisions, unless it was created as a mirror.
-    If the keyspace was restored from this snapshot before, it only warns.
+    If the keyspace was restored from this snapshot before, and still has exactly its keys, it only warns.
     Raises OutcomeUnknown if a part was written; OstrakaError, OSError.
     """
     snapshot, closed = open_backup(Path(file)), ClosedKeyspace(client, name)
@@ -86,8 +86,8 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
         with another_client(client, keyspace=name) as inner:
             status = closed.target.status
             was_loaded = status.phase in OPEN and status.source == source
-            if inner.range(prefix="", limit=1).kvs and (was_loaded or _is_filled_from(inner, snapshot, revision)):
-                reporter.warn("this snapshot was restored earlier, so nothing was changed, and later writes stay")
+            if inner.range(prefix="", limit=1).kvs and has_keys_of(inner, snapshot, 0 if was_loaded else revision):
+                reporter.warn("the keyspace has exactly the keys of this snapshot already, so nothing was changed")
                 return totals.total_key
             return _fill_open_keyspace(inner, name, snapshot, revision)
     advance = reporter.progress("wrote", totals.total_key, "keys")
@@ -118,12 +118,10 @@ def _is_closed_for(client: Client, target: Target, source: int, reporter: Report
     return bool(status.phase in (Phase.LOADING, Phase.FOLLOWING) and (not status.epoch or status.source == source))
 
 
-def _is_filled_from(client: Client, file: BboltFile, revision: int) -> bool:
-    """True if the client's keyspace has exactly the snapshot's keys and values, all written after its revision."""
+def has_keys_of(client: Client, file: BboltFile, after: int = 0) -> bool:
+    """True if the client's keyspace has exactly the snapshot's keys and values, all written after this revision."""
     saved = ((pair.key, pair.value, bool(pair.lease), True) for pair in newest_pairs(file))
-    current = (
-        (pair.key, pair.value, bool(pair.lease), pair.mod_revision > revision) for pair in client.scan(prefix="")
-    )
+    current = ((pair.key, pair.value, bool(pair.lease), pair.mod_revision > after) for pair in client.scan(prefix=""))
     return have_same_rows(saved, current)
 
 

@@ -17,11 +17,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ostraka.admin.backup.buckets import create_bucket, put_values
+from ostraka.admin.backup.buckets import create_bucket, has_exactly, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost, load_with_moves
 from ostraka.admin.backup.empty_cluster import POLL_TIMEOUT, allow_bootstrap, begun_source
-from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys
+from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, has_keys_of, load_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
@@ -51,10 +51,6 @@ from ostraka.transport.certificates.revoked_keys import read_revoked
 CONFIRM_INTERVAL: Final = 1.0  # Seconds between two checks that no other restore has taken over.
 TAKEOVER_PAUSE = 6.0  # Seconds in which an earlier restore notices its end, and its last requests time out.
 
-_ALREADY_RESTORED: Final = (
-    "this backup was restored earlier, so nothing was changed, and later writes stay: to undo them, start a new cluster"
-)
-
 
 def restore_backup(
     client: Client, backup: Backup | str | Path, *, incomplete: bool = False, reporter: Reporter = LOG
@@ -62,7 +58,7 @@ def restore_backup(
     """Verify a backup, and restore it into the client's cluster, which must be new. It needs the role root.
 
     `backup`: also a location, for `Catalog.choose`. `incomplete`: accept `Backup.missing` parts.
-    If the cluster was restored from this backup before, it only warns.
+    If the cluster was restored from this backup before, and still has exactly its data, it only warns.
     Raises OutcomeUnknown if it is interrupted: call it again. After other errors, the cluster is unchanged.
     """
 
@@ -95,8 +91,8 @@ def choose_and_restore(
                 bootstrap(own)
                 restore = Restore(own, backup, reporter)
                 status = wait_for(own, Target(calls_of(own)).read_status())
-                if status.phase in OPEN and status.source == backup._source and not backup._is_outdated:
-                    reporter.warn(_ALREADY_RESTORED)
+                if not backup._is_outdated and restore.is_done(status):
+                    reporter.warn("this cluster has exactly the data of this backup already, so nothing was changed")
                     return backup
                 if status.source in (source, backup._source):
                     restore.run()
@@ -137,6 +133,32 @@ class Restore:
         ):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
 
+    def is_done(self, status: Any) -> bool:
+        """True if the cluster with this `MirrorStatus` was restored from the backup, and still has exactly its data."""
+        if status.phase not in OPEN or status.source != self._source:
+            return False
+        if status.has_objects:  # Only their programs can read replicated objects.
+            return False
+        call, saved = self._client.call, self._contents.whole_users
+        keyspaces = call(f"{KEYSPACES}/List", etcd.KeyspaceListRequest()).keyspaces
+        buckets = call(LIST, etcd.BucketListRequest()).buckets
+        users = call("/etcdserverpb.Auth/UserList", etcd.AuthUserListRequest()).users
+        roles = call("/etcdserverpb.Auth/RoleList", etcd.AuthRoleListRequest()).roles
+        return (
+            {part.name for part in self._parts if part.kind == "keyspace"} == {keyspace.name for keyspace in keyspaces}
+            and {part.name for part in self._parts if part.kind == "bucket"} == {bucket.name for bucket in buckets}
+            and {user.name for user in saved.users} <= set(users)  # A restore may add root, and revocations.
+            and {role.name for role in saved.roles} <= set(roles)
+            and all(map(self._has_part, self._parts))
+        )
+
+    def _has_part(self, part: Part) -> bool:
+        with self._backup._reading(part, self._reporter) as path:
+            if part.kind == "bucket":
+                return has_exactly(self._client, part.name, bucket_file.read(path)[1])
+            with another_client(self._client, keyspace=part.name if part.kind == "keyspace" else "") as client:
+                return has_keys_of(client, BboltFile(path))
+
     def run(self) -> None:
         """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
         source = self._source
@@ -151,8 +173,8 @@ class Restore:
             raise Refused("this cluster has data of another backup or cluster: start a new one; nothing was done")
         if status.phase in OPEN:
             raise Refused(
-                "this cluster has the whole backup already, and clients may have changed it since: to restore it "
-                "again, start a new cluster; nothing was done"
+                "this cluster was restored from this backup before, and its data may have changed since: to restore "
+                "it again, start a new cluster; nothing was done"
             )
         saved = self._backup._manifest.data_nodes
         if saved and (self._replaces or (status.phase == Phase.NONE and is_lost(self._client))):

@@ -210,3 +210,13 @@ def require_writable(directory: Path) -> None:
     nearest = next(filter(os.path.lexists, (path, *path.parents)), path)
     if not (nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)):
         raise OSError(f"{nearest} is no directory in which this user can write")
+
+
+def require_writable_file(file: Path, creates_directory: bool = False) -> None:
+    """Raise OSError unless this user can write a file, or create it first. It changes nothing."""
+    if not os.path.exists(file):
+        require_writable(file.parent)
+        if not (creates_directory or file.parent.is_dir()):
+            raise OSError(f"{file.parent} does not exist")
+    elif file.is_dir() or not os.access(file, os.W_OK):
+        raise OSError(f"{file} is no file that this user can write")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -41,7 +40,6 @@ def test_the_log_has_a_directory_of_its_own(tmp_path: Path) -> None:
         assert f"it was in {logs}" in error(cluster, node, f"--wal-dir={tmp_path / 'empty'}")
         moved = node.data.rename(node.data.with_name("moved"))
         assert "has a log, but" in error(cluster, node, flag)
-        shutil.rmtree(node.data)
         moved.rename(node.data)
         cluster.launch(node, [flag])
         until(node.healthy, "it has its log again", cluster)

@@ -1,6 +1,7 @@
-"""`ostraka serve --check`: the steps of a start that change nothing, so they can run beside the node.
+"""The first step of a start, which only reads and refuses. `ostraka serve --check` takes this step alone.
 
-It opens no port, calls no other node, and does not read the log or the store.
+It takes no lock, since the node may be running. So the start checks the directories again once it has locked them, with
+the same functions. Only the start binds the ports, calls other nodes, and reads the log's records and the store.
 
 Evidence: tests/cli/test_serve_check.py.
 """
@@ -10,28 +11,61 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from ostraka.errors import OstrakaError
-from ostraka.server.audit.file import STANDARD_OUTPUT
+from ostraka.backup.restoring.new_directory import require_finished
+from ostraka.cli.serve.settings import Setting
+from ostraka.errors import ConfigurationError, Corruption, OstrakaError
+from ostraka.server.audit.file import check_audit_path
 from ostraka.server.basics import logs
 from ostraka.server.basics.config import ServerConfig
-from ostraka.server.joining import bootstrap
+from ostraka.server.connections.ports import check_schemes
+from ostraka.server.joining import adoption, bootstrap
 from ostraka.server.joining.backup_search import Searches
+from ostraka.server.joining.rejoining import is_wanted_back
+from ostraka.server.process.main import permission_advice
 from ostraka.server.process.server import check_files
-from ostraka.storage.birth_record import read_birth
-from ostraka.storage.identity import read_identity
-from ostraka.storage.log.log_directory import DirectoryFiles
-from ostraka.system.files import require_writable
+from ostraka.storage.disk import LOCK
+from ostraka.storage.log.hard_state import read_hard_states
+from ostraka.storage.log.log_directory import DirectoryFiles, choose_log_directory
+from ostraka.storage.log.wal import owner_of_log, require_known_format
+from ostraka.system.files import require_writable_file
 from ostraka.text import printable
+from ostraka.transport.certificates.revoked_keys import read_revoked
 
 
-def check_start(config: ServerConfig, warnings: Sequence[str]) -> int:
-    """Print what would stop this node, with its data or without. Returns the exit code."""
+def check_start(config: ServerConfig, settings: Mapping[str, Setting]) -> None:
+    """Raise OstrakaError or OSError if this node can't start. It changes nothing."""
+    _check_directories(config)
+    _check_logs(config)
+    _check_ports(config)
+    _check_keys(config)
+    if is_wanted_back(config):  # Its directories will be set aside.
+        _check_first_start(config, settings)
+    elif adoption.has_etcd_data(config.data_dir):
+        adoption.check_etcd_data(config)
+    else:
+        _check_data(config)
+        if bootstrap.is_new(config):
+            _check_first_start(config, settings)
+
+
+def print_check(config: ServerConfig, settings: Mapping[str, Setting], warnings: Sequence[str]) -> int:
+    """Print what would stop this node, now or after the loss of its data. Returns the exit code."""
     for warning in warnings:
         print(f"warning: {printable(warning)}", file=sys.stderr)
-    problems = list(_problems(config))
+    problems = []
+    try:
+        check_start(config, settings)
+    except (OstrakaError, OSError) as error:
+        problems.append(f"{error}{permission_advice(error, config)}")
+    problems += [f"this node would not start without its data, since {doubt}" for doubt in config.doubts]
+    if failure := asyncio.run(Searches(config).first()).failure:
+        problems.append(
+            f"this member would not bootstrap a cluster without its data, since --backup-dir can't be used: {failure}"
+        )
     for problem in problems:
         print(f"ostraka serve: {printable(problem)}", file=sys.stderr)
     if not problems:
@@ -40,53 +74,79 @@ def check_start(config: ServerConfig, warnings: Sequence[str]) -> int:
     return 1 if problems else 0
 
 
-def _problems(config: ServerConfig) -> Iterator[str]:
-    for step in (check_files, _load_certificates, _check_identity, _check_outputs):
+def _check_directories(config: ServerConfig) -> None:
+    for flag, directory in zip(("--data-dir", "--wal-dir"), config.directories, strict=False):
         try:
-            step(config)
-        except (OstrakaError, OSError) as error:
-            yield str(error)
-    for doubt in config.doubts:
-        yield f"this node would not start without its data, since {doubt}"
-    if failure := asyncio.run(Searches(config).first()).failure:
-        yield f"this member would not bootstrap a cluster without its data, since --backup-dir can't be used: {failure}"
+            require_writable_file(directory / LOCK, creates_directory=True)
+        except OSError as error:
+            raise ConfigurationError(
+                f"{flag}: {directory} can't be used: {error}; give a directory that this user may make, or write to"
+            ) from error
+        require_finished(directory)
+    check_files(config)
 
 
-def _load_certificates(config: ServerConfig) -> None:
-    """With `--auto-tls`, the start would generate them."""
+def _check_logs(config: ServerConfig) -> None:
+    files = [Path(output) for output in config.log_outputs if output not in logs.STREAMS]
+    for file in files:
+        try:
+            require_writable_file(file, creates_directory=config.log_rotation is not None)
+        except OSError as error:
+            raise ConfigurationError(f"--log-outputs: {file} can't be written: {error}") from error
+    if config.audit_log is not None:
+        # The start creates these directories before it opens the audit log.
+        created = [Path(os.path.abspath(path)) for path in (*config.directories, *[file.parent for file in files])]
+        folder = os.path.abspath(config.audit_log.parent)
+        check_audit_path(config.audit_log, creates_directory=any(path.is_relative_to(folder) for path in created))
+
+
+def _check_ports(config: ServerConfig) -> None:
+    check_schemes(config)
+    if config.processes > 1:
+        from ostraka.server.data_nodes.processes import process_config  # Imported late to save memory.
+
+        process_config(config, config.processes)
+
+
+def _check_keys(config: ServerConfig) -> None:
+    """Load the certificates and keys, except those that `--auto-tls` would generate."""
     if not config.client_tls.auto:
         bootstrap.load_client_credentials(config)
     if not config.peer_tls.auto:
         bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
-    bootstrap.read_keys(config)
+    if config.client_tls.trusted_ca_file is not None:
+        read_revoked(config.client_tls.trusted_ca_file.parent)
+    if config.jwt is not None and not config.engine.signs:
+        from ostraka.server.auth.jwt_tokens import JwtTokens  # Its libraries are loaded only if they are needed.
+
+        JwtTokens(config.jwt)
 
 
-def _check_identity(config: ServerConfig) -> None:
+def _check_data(config: ServerConfig) -> None:
+    data_dir = config.data_dir.absolute()
+    log_dir = choose_log_directory(data_dir, config.directories[-1].absolute())
+    bootstrap.refuse_removed(config)
     if bootstrap.is_new(config):
         return
-    if config.node_key is None and not config.may_rejoin:  # Otherwise the start may undo the removal.
-        bootstrap.refuse_removed(config)
-    files = DirectoryFiles(config.data_dir)
-    if (stored := read_identity(files)) is not None:
-        bootstrap.check_identity(config, stored, read_birth(files))
+    stored = bootstrap.stored_identity(config, DirectoryFiles(data_dir, data_dir), bootstrap.read_keys(config)[1])
+    files = DirectoryFiles(data_dir, log_dir)
+    with suppress(Corruption):  # The start may repair it.
+        read_hard_states(files)
+    with suppress(FileNotFoundError):  # A running node deletes old segments.
+        require_known_format(files)
+        if stored is not None and (owner := owner_of_log(files)) is not None:
+            stored[0].require(owner, f"the log in {log_dir}")
 
 
-def _check_outputs(config: ServerConfig) -> None:
-    """Check the rights instead of creating the directories and the files of the logs."""
-    for directory in config.directories:
-        require_writable(directory)
-    for output in config.log_outputs:
-        if output not in logs.STREAMS:
-            _require_appendable("--log-outputs", Path(output), creates_directory=config.log_rotation is not None)
-    if config.audit_log is not None and config.audit_log != STANDARD_OUTPUT:
-        _require_appendable("--audit-log", config.audit_log, creates_directory=False)
+def _check_first_start(config: ServerConfig, settings: Mapping[str, Setting]) -> None:
+    keys = bootstrap.read_keys(config)[1]
+    if config.join:
+        from ostraka.cli.serve.join import join_client  # A member does not load the client.
 
-
-def _require_appendable(flag: str, file: Path, creates_directory: bool) -> None:
-    if file.exists():
-        is_usable = not file.is_dir() and os.access(file, os.W_OK)
+        join_client(config, settings)
+    elif config.asks_before_start:
+        return  # The answers of the others decide whether it joins or bootstraps.
+    elif config.existing:
+        bootstrap.require_other_members(config)
     else:
-        require_writable(file.parent)
-        is_usable = creates_directory or file.parent.is_dir()
-    if not is_usable:
-        raise OSError(f"{flag}: {file} can't be written: give a file that this user may write or create")
+        bootstrap.as_empty_initial_member(config, keys)

@@ -66,22 +66,26 @@ def run(arguments: Sequence[str]) -> int:
             print(usage() if question == "help" else _versions())
             return 0
         config = _find_data(build(settings, warnings), settings, os.environ, warnings)
+        if not __debug__:
+            raise ConfigurationError("python -O removes checks that keep data safe: run it without -O")
         if question == "check":
-            from ostraka.cli.serve.check import check_start
+            from ostraka.cli.serve.check import print_check
 
-            return check_start(config, warnings)
+            return print_check(config, settings, warnings)
         logs.start(config.log_level, config.log_format, config.log_outputs, config.log_rotation)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
         return 2
     gc.disable()  # Garbage collection would take a tenth of the start's CPU time. The server enables it afterwards.
+    from ostraka.cli.serve.check import check_start
     from ostraka.server.process.main import serve
 
+    first_step = partial(check_start, config, settings)
     if config.join:
         from ostraka.cli.serve.join import join
 
-        return serve(config, warnings, _make_dashboard, partial(join, config, settings))
-    return serve(config, warnings, _make_dashboard)
+        return serve(config, warnings, _make_dashboard, partial(join, config, settings), first_step)
+    return serve(config, warnings, _make_dashboard, check=first_step)
 
 
 def _versions() -> str:

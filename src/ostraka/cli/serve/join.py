@@ -28,6 +28,7 @@ from ostraka.errors import (
 )
 from ostraka.model import refusal_texts
 from ostraka.server.basics.config import ServerConfig, parse_urls
+from ostraka.server.connections.ports import listened_urls
 from ostraka.server.connections.sockets import ALL_ADDRESSES, bind
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.processes import process_config
@@ -92,25 +93,27 @@ def _own_address(data_dir: Path, urls: Sequence[str]) -> str:
     raise ConfigurationError(f"--join: {problems[0]}; correct it, or give --{_ADVERTISED}")
 
 
-async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstrap.JoinInfo:
-    """Add this node to the cluster, once it is certain that it can take part. Raises OstrakaError, OSError."""
-    additional = [process_config(config, number) for number in range(2, config.processes + 1)]
-    require_free_ports(
-        ("--listen-client-urls", config.listen_client_urls),
-        ("--listen-client-http-urls", config.listen_client_http_urls),
-        *[("--listen-keyspace-urls", urls) for urls in config.listen_keyspace_urls.values()],
-        ("--listen-metrics-urls", config.listen_metrics_urls),
-        ("--listen-peer-urls", config.listen_peer_urls),
-        *[("--process-peer-port", process.listen_peer_urls) for process in additional],
-    )
-    bootstrap.load_client_credentials(config)
+def join_client(config: ServerConfig, settings: Mapping[str, Setting]) -> AsyncClient:
+    """The client with which this node joins. It has not connected yet. Raises ConfigurationError."""
     text = {name: setting.text for name, setting in settings.items() if setting.text}
     user, _, password = text.get("join-user", "").partition(":")
     ca_cert, cert, key = (text.get(f"join-{name}") for name in ("cacert", "cert", "key"))
     try:
-        client = AsyncClient(config.join, ca_cert=ca_cert, cert=cert, cert_key=key, user=user, password=password)
+        return AsyncClient(config.join, ca_cert=ca_cert, cert=cert, cert_key=key, user=user, password=password)
     except ValueError as error:
         raise ConfigurationError(f"--join: {error}") from None
+
+
+async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstrap.JoinInfo:
+    """Add this node to the cluster, once it is certain that it can take part. Raises OstrakaError, OSError."""
+    additional = [process_config(config, number) for number in range(2, config.processes + 1)]
+    require_free_ports(
+        *listened_urls(config),
+        *[("--process-peer-port", process.listen_peer_urls) for process in additional],
+    )
+    bootstrap.load_client_credentials(config)
+    client = join_client(config, settings)
+    has_cert = "join-cert" in settings and bool(settings["join-cert"].text)
     loop = asyncio.get_running_loop()
     deadline, logged = loop.time() + bootstrap.join_timeout(config), ""
     async with client:
@@ -118,7 +121,7 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
             try:
                 return await _attempt(client, config)
             except OstrakaError as error:
-                problem = f"--join: {error}{_advice(error, cert)}"
+                problem = f"--join: {error}{_advice(error, has_cert)}"
                 if _is_persistent(error):
                     raise ConfigurationError(problem) from error
                 if waiting := await waiting_findings(client):
@@ -150,8 +153,8 @@ def _is_persistent(error: OstrakaError) -> bool:
     return not is_temporary(error)
 
 
-def _advice(error: OstrakaError, cert: str | None) -> str:
-    renewal = _RENEWAL if cert else ""
+def _advice(error: OstrakaError, has_cert: bool) -> str:
+    renewal = _RENEWAL if has_cert else ""
     if isinstance(error, Unauthenticated | PermissionDenied):
         return f"; give a user with the role root, by --join-user NAME:PASSWORD or by --join-cert{renewal}"
     if isinstance(error, TlsError):

@@ -21,7 +21,7 @@ from typing import Final
 
 from ostraka.errors import ConfigurationError
 from ostraka.server.audit.lines import MAX_LINE_BYTES
-from ostraka.system.files import NO_BLOCK, set_blocking
+from ostraka.system.files import NO_BLOCK, require_writable_file, set_blocking
 from ostraka.system.links import open_checked
 from ostraka.system.users import protect_file
 from ostraka.text import escaping_logger
@@ -36,6 +36,32 @@ _STDOUT_DESCRIPTOR: Final = 1
 _STDERR_DESCRIPTOR: Final = 2
 
 log = escaping_logger("ostraka.server")
+
+
+def check_audit_path(path: Path, creates_directory: bool) -> None:
+    """Raise ConfigurationError if the path is wrong, without opening it. A hung disk does not prevent the start."""
+    errors: list[OSError] = []
+
+    def check() -> None:
+        try:
+            if path != STANDARD_OUTPUT and _standard_descriptor(path) is None:
+                require_writable_file(path, creates_directory)
+        except OSError as error:
+            if error.errno not in _TOLERATED_ERRORS:
+                errors.append(error)
+
+    thread = threading.Thread(target=check, name="ostraka-audit-check", daemon=True)
+    thread.start()
+    thread.join(MAX_WAIT)
+    if errors:
+        raise _refusal(path.absolute(), errors[0])
+
+
+def _refusal(path: Path, error: OSError) -> ConfigurationError:
+    return ConfigurationError(
+        f"--audit-log: {path} can't be used: {error.strerror or error}; give a file that this user owns or may create, "
+        "or - for the standard output"
+    )
 
 
 class AuditFile:
@@ -70,10 +96,7 @@ class AuditFile:
         if error is None or error.errno in _TOLERATED_ERRORS:
             return
         if error.errno != errno.ENXIO or not self._output.path.is_fifo():  # The reader of a FIFO may come later.
-            raise ConfigurationError(
-                f"--audit-log: {self._output.path} can't be used: {error.strerror}; give a file that this user owns or "
-                "may create, or - for the standard output"
-            )
+            raise _refusal(self._output.path, error)
 
     def append(self, lines: list[bytes]) -> None:
         """Queue these lines, each with its newline. It never waits for the disk."""
@@ -221,18 +244,25 @@ class _Output:
                 os.close(descriptor)
 
 
-def _open(path: Path) -> int:
-    """A new descriptor that appends to the path. Raises OSError."""
+def _standard_descriptor(path: Path) -> int | None:
+    """The standard output or error if the path names it. Raises OSError, also for another socket."""
     with suppress(FileNotFoundError):
         status = os.stat(path)
-        # A name such as /dev/stdout must not be opened again. That fails for a socket, as under systemd. And in a
-        # regular file, the two descriptors would write over each other's lines.
         for output in (_STDOUT_DESCRIPTOR, _STDERR_DESCRIPTOR):
             with suppress(OSError):  # It may be closed.
                 if os.path.samestat(status, os.fstat(output)):
-                    return os.dup(output)
+                    return output
         if stat.S_ISSOCK(status.st_mode):  # `open` gives this error too, but with the text "No such device or address".
             raise OSError(errno.ENXIO, "it is a socket")
+    return None
+
+
+def _open(path: Path) -> int:
+    """A new descriptor that appends to the path. Raises OSError."""
+    # A name such as /dev/stdout must not be opened again. That fails for a socket, as under systemd. And in a regular
+    # file, the two descriptors would write over each other's lines.
+    if (output := _standard_descriptor(path)) is not None:
+        return os.dup(output)
     # O_APPEND: the additional processes share the file, and logrotate may truncate it.
     # NO_BLOCK: a FIFO without a reader is an error, and does not hang.
     return open_checked(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | NO_BLOCK, 0o600)

@@ -18,11 +18,36 @@ from ostraka.transport.tls import uses_tls
 from ostraka.transport.urls import endpoint
 
 
+def listened_urls(config: ServerConfig) -> list[tuple[str, Sequence[str]]]:
+    """The URLs of each port of a process, with their flag."""
+    return [
+        ("--listen-client-urls", config.listen_client_urls),
+        ("--listen-client-http-urls", config.listen_client_http_urls),
+        *[("--listen-keyspace-urls", urls) for urls in config.listen_keyspace_urls.values()],
+        ("--listen-metrics-urls", config.listen_metrics_urls),
+        ("--listen-peer-urls", config.listen_peer_urls),
+    ]
+
+
+def check_schemes(config: ServerConfig) -> None:
+    """Raise ConfigurationError if a URL for localhost would open all addresses without TLS, or the reverse."""
+    for flag, urls in listened_urls(config):
+        everywhere = {(endpoint(url)[1], uses_tls(url)) for url in urls if endpoint(url)[0] in ALL_ADDRESSES}
+        for url in urls:
+            port, has_tls = endpoint(url)[1], uses_tls(url)
+            if (port, not has_tls) in everywhere and (port, has_tls) not in everywhere:
+                raise ConfigurationError(
+                    f"{flag}: {url} has the port of a URL for all addresses, but another scheme: give both the "
+                    "same host, or different ports"
+                )
+
+
 class Ports:
     """The sockets of one process."""
 
     def __init__(self, config: ServerConfig, are_shared: bool, closers: list[Callable[[], object]]) -> None:
         """Bind the ports. `are_shared`: several processes share those for clients. Raises ConfigurationError."""
+        check_schemes(config)
         self._are_shared: Final = are_shared
         self._is_first: Final = config.process == 1
         self._stack: Final = ExitStack()
@@ -46,13 +71,7 @@ class Ports:
         for url in sorted(urls, key=lambda url: endpoint(url)[0] not in ALL_ADDRESSES):
             host, port = endpoint(url)
             kind = self.with_tls if uses_tls(url) else self.plain
-            everywhere = sockets.get(("", port))
-            if everywhere is not None and host not in ALL_ADDRESSES:
-                if everywhere not in kind:  # Otherwise, a URL for localhost would open all addresses without TLS.
-                    raise ConfigurationError(
-                        f"{flag}: {url} has the port of a URL for all addresses, but another scheme: give both the "
-                        "same host, or different ports"
-                    )
+            if ("", port) in sockets and host not in ALL_ADDRESSES:
                 continue
             address = ("" if host in ALL_ADDRESSES else host, port)
             if address not in sockets:

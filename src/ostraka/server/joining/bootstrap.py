@@ -23,7 +23,7 @@ from ostraka.server.joining.adoption import has_etcd_data
 from ostraka.server.joining.join_responses import JoinInfo as JoinInfo
 from ostraka.server.joining.join_responses import JoinResponses
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
-from ostraka.storage.disk import Disk
+from ostraka.storage.disk import Disk, Files
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
 from ostraka.system.files import open_file
@@ -71,12 +71,8 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
 
     Where members may lie, f + 1 of them must sign the same answer. Raises Unavailable, ConfigurationError.
     """
+    require_other_members(config)
     inquiry = Inquiry(config, hello, Credentials(config.peer_tls))
-    if not inquiry.urls:
-        raise ConfigurationError(
-            "--initial-cluster-state is existing, and --initial-cluster names nobody but this member: name the "
-            "members of the cluster that it joins"
-        )
     try:
         async with asyncio.timeout(join_timeout(config)):
             while (joined := await inquiry.ask()) is None:
@@ -88,6 +84,15 @@ async def join(config: ServerConfig, hello: wire.Hello) -> JoinInfo:
             f"no member of the cluster sent the list of members within {join_timeout(config):.0f} s ({told}): check "
             "--initial-cluster, and that a majority of the members runs"
         ) from None
+
+
+def require_other_members(config: ServerConfig) -> None:
+    """Raise ConfigurationError if the flags name no member that a new one could ask."""
+    if not config.other_peer_urls():
+        raise ConfigurationError(
+            "--initial-cluster-state is existing, and --initial-cluster names nobody but this member: name the "
+            "members of the cluster that it joins"
+        )
 
 
 def join_timeout(config: ServerConfig) -> float:
@@ -191,6 +196,16 @@ def as_initial_member(config: ServerConfig, keys: Mapping[NodeId, bytes] = Mappi
     return InitialMember(cluster, ids[config.name], _with_administrators(birth, file))
 
 
+def as_empty_initial_member(config: ServerConfig, keys: Mapping[NodeId, bytes]) -> InitialMember:
+    """As `as_initial_member`, for a cluster that begins without data."""
+    if (file := bootstrap_file(config)) is not None and file.restored:
+        raise ConfigurationError(
+            f"{config.cluster_keys} bootstraps a cluster from a backup, and {config.data_dir} has no data: run "
+            "`ostraka snapshot restore` first; a later member needs --initial-cluster-state existing"
+        )
+    return as_initial_member(config, keys)
+
+
 def _with_administrators(birth: Birth, file: KeyFile | None) -> Birth:
     return birth if file is None else msgspec.structs.replace(birth, administrators=file.administrators)
 
@@ -237,18 +252,12 @@ def load_or_create_identity(
     Raises WrongIdentity, Removed, Corruption, NewerFormat, OSError.
     """
     refuse_removed(config)
-    stored = read_identity(disk)
-    if stored is not None:
-        birth = read_birth(disk)
-        check_identity(config, stored, birth)
-        if not birth.machine and keys.get(config.member_id) != birth.keys.get(stored.member):
-            raise WrongIdentity(
-                f"{config.data_dir} belongs to a member with another key than the one in {config.node_key}: a member "
-                "keeps its key for life; give the one that it was first started with"
-            )
-        return stored, birth
-    if hard_state.FILE in disk.names():  # A new birth record would replace the true one.
-        raise Corruption(f"the file identity is missing, though {config.data_dir} has data: {RESTORE_ADVICE}")
+    if (note := config.data_dir / REMOVED_FILE).exists():
+        log.warning("%s is ignored, since it rests on one member's word: the other members are asked again", note)
+        note.unlink()
+    if (stored := stored_identity(config, disk, keys)) is not None:
+        _log_ignored_flags(config, *stored)
+        return stored
     disk_id = rng.getrandbits(63) + 1
     if joined is not None and joined.node is not None:
         node = joined.node
@@ -256,12 +265,7 @@ def load_or_create_identity(
         identity = Identity(joined.cluster, node.id, node.disk)
         birth = Birth("", (), peers, config.name, config.protocol, machine=node.machine)
     elif joined is None and not config.existing:
-        if (file := bootstrap_file(config)) is not None and file.restored:
-            raise ConfigurationError(
-                f"{config.cluster_keys} bootstraps a cluster from a backup, and {config.data_dir} has no data: run "
-                "`ostraka snapshot restore` first; a later member needs --initial-cluster-state existing"
-            )
-        cluster, own_id, birth = as_initial_member(config, keys)
+        cluster, own_id, birth = as_empty_initial_member(config, keys)
         identity = Identity(cluster, own_id, disk_id)
     else:
         assert joined is not None, "a new member first asks the others for the list of members"
@@ -302,7 +306,28 @@ def find_member(config: ServerConfig, joined: JoinInfo) -> NodeId:
     )
 
 
-def check_identity(config: ServerConfig, stored: Identity, birth: Birth) -> None:
+def stored_identity(config: ServerConfig, files: Files, keys: Mapping[NodeId, bytes]) -> tuple[Identity, Birth] | None:
+    """The directory's identity and record of birth; None if it is new. It changes nothing. `keys`: see `read_keys`.
+
+    Raises WrongIdentity, Corruption, NewerFormat, OSError.
+    """
+    has_run = hard_state.FILE in files.names()  # Look first: a node that starts meanwhile writes this file last.
+    stored = read_identity(files)
+    if stored is None:
+        if has_run:  # A new birth record would replace the true one.
+            raise Corruption(f"the file identity is missing, though {config.data_dir} has data: {RESTORE_ADVICE}")
+        return None
+    birth = read_birth(files)
+    _check_identity(config, stored, birth)
+    if not birth.machine and keys.get(config.member_id) != birth.keys.get(stored.member):
+        raise WrongIdentity(
+            f"{config.data_dir} belongs to a member with another key than the one in {config.node_key}: a member "
+            "keeps its key for life; give the one that it was first started with"
+        )
+    return stored, birth
+
+
+def _check_identity(config: ServerConfig, stored: Identity, birth: Birth) -> None:
     """Raise WrongIdentity if the flags belong to another member or cluster than the data directory."""
     mine = tuple(sorted(config.initial_advertise_peer_urls))
     here = birth.peer_urls.get(stored.member, ())
@@ -334,8 +359,14 @@ def check_identity(config: ServerConfig, stored: Identity, birth: Birth) -> None
             f"flags are those of {config.name} at {','.join(mine)}: start with the flags of {birth.name}, or with "
             "another data directory"
         )
+
+
+def _log_ignored_flags(config: ServerConfig, stored: Identity, birth: Birth) -> None:
+    if config.is_data_node:
+        return
+    has_other_urls = sorted(config.initial_advertise_peer_urls) != sorted(birth.peer_urls.get(stored.member, ()))
     has_other_voters = birth.administrators is None and {*config.member_ids().values()} != {*birth.voters}
-    if mine != tuple(sorted(here)) or (birth.voters and has_other_voters):
+    if has_other_urls or (birth.voters and has_other_voters):
         log.info(
             "%s holds data: its own record of the members counts, and --initial-cluster is ignored", config.data_dir
         )
@@ -356,9 +387,7 @@ def refuse_removed(config: ServerConfig) -> None:
     if not note.exists():
         return
     reason, _, proof = note.read_text("utf-8").partition("\n")
-    if config.node_key is not None and proof != _PROVEN:
-        log.warning("%s is ignored, since it rests on one member's word: the other members are asked again", note)
-        note.unlink()
+    if config.node_key is not None and proof != _PROVEN:  # It rests on one member's word.
         return
     if config.may_rejoin:
         raise Removed(

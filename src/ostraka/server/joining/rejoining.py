@@ -47,18 +47,25 @@ def record_rejoin_id(member: Member, config: ServerConfig, run_in_thread: RunInT
         yield Wait(partial(run_in_thread, write))
 
 
-def set_aside_if_wanted_back(config: ServerConfig) -> None:
-    """Let a removed node with a new `--rejoin-id` start empty. Raises OstrakaError, OSError."""
+def is_wanted_back(config: ServerConfig) -> bool:
+    """True for a removed node with a new `--rejoin-id`. Raises ConfigurationError if it can't join, OSError."""
     if not config.may_rejoin or not (config.data_dir / REMOVED_FILE).exists():
-        return
+        return False
     record = config.data_dir / REJOIN_FILE
     if record.exists() and record.read_bytes() == os.fsencode(config.rejoin_id):
-        return
+        return False
     if not config.is_data_node and len(config.initial_cluster) < 2:
         raise ConfigurationError(
             "--rejoin-id: this member was removed, and would bootstrap an empty cluster: name the present members in "
             "--initial-cluster; nothing was changed"
         )
+    return True
+
+
+def set_aside_if_wanted_back(config: ServerConfig) -> None:
+    """Let a removed node with a new `--rejoin-id` start empty. Raises OstrakaError, OSError."""
+    if not is_wanted_back(config):
+        return
     data = config.data_dir.resolve()
     wal = config.directories[-1].resolve()
     # The log goes first, since a start after a crash continues only while the data directory is there.

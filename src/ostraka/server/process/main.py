@@ -52,6 +52,9 @@ RESTART_DELAY: Final = 1.0  # Seconds. A thin volume can be full although its fi
 Join = Callable[[], Awaitable[bootstrap.JoinInfo]]
 """Adds a new data node to its cluster."""
 
+Check = Callable[[], None]
+"""Raises OstrakaError or OSError if the node can't start. It changes nothing."""
+
 log = escaping_logger("ostraka.server")
 
 
@@ -63,24 +66,29 @@ def tune_garbage_collector() -> None:
 
 
 def serve(
-    config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None = None, join: Join | None = None
+    config: ServerConfig,
+    warnings: Iterable[str],
+    make_dashboard: MakeDashboard | None = None,
+    join: Join | None = None,
+    check: Check | None = None,
 ) -> int:
     """Run a member until it stops. Returns the exit code: 0 for an orderly stop or a removal, 1 otherwise."""
-    if not __debug__:
-        sys.stderr.write("ostraka serve: python -O removes checks that keep data safe: run it without -O\n")
-        return 2
     with nullcontext() if config.audit_log is None else queued_log():
-        return _serve_or_restart(config, warnings, make_dashboard, join)
+        return _serve_or_restart(config, warnings, make_dashboard, join, check)
 
 
 def _serve_or_restart(
-    config: ServerConfig, warnings: Iterable[str], make_dashboard: MakeDashboard | None, join: Join | None
+    config: ServerConfig,
+    warnings: Iterable[str],
+    make_dashboard: MakeDashboard | None,
+    join: Join | None,
+    check: Check | None,
 ) -> int:
     for warning in warnings:
         log.warning("%s", warning)
     sys.setswitchinterval(SWITCH_INTERVAL)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        code = runner.run(_serve(config, make_dashboard, join))
+        code = runner.run(_serve(config, make_dashboard, join, check))
     if code == RESTART_AFTER_FULL_DISK and config.process == 1:  # The first process restarts the others.
         for number in stop_signals():  # The closed loop may have left handlers that do nothing.
             signal.signal(number, lambda *_: sys.exit(0))
@@ -99,15 +107,23 @@ def stop_signals() -> list[signal.Signals]:
     return [signal.SIGTERM, signal.SIGINT, HANGUP]
 
 
-async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
+async def _serve(
+    config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None, check: Check | None = None
+) -> int:
     with closing(SharedDirectory(config.data_dir, extra_election_time(config.settings) / SECOND)) as directory:
-        return await _serve_in(directory, config, make_dashboard, join)
+        return await _serve_in(directory, config, make_dashboard, join, check)
 
 
 async def _serve_in(
-    directory: SharedDirectory, config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None
+    directory: SharedDirectory,
+    config: ServerConfig,
+    make_dashboard: MakeDashboard | None,
+    join: Join | None,
+    check: Check | None,
 ) -> int:
     async def prepare() -> bootstrap.JoinInfo | None:
+        if check is not None:
+            check()
         await directory.take_over()
         return await find_cluster(config, join)
 

@@ -15,9 +15,7 @@ from ostraka.storage.disk import Disk, Done, Failed, File, Loaded, make_director
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 from ostraka.system.files import OPENER
-from ostraka.text import escaping_logger, shell_word
-
-log = escaping_logger("ostraka.server")
+from ostraka.text import shell_word
 
 FILE: Final = "log-directory"
 _LOG_NAMES: Final = ("wal-", "wal.", "damaged-wal-")
@@ -43,12 +41,6 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
         if _has_log(wal_dir):
             advice = _two_logs_advice(data_dir, wal_dir)
             raise ConfigurationError(f"--wal-dir: {data_dir} and {wal_dir} both have a log: {advice}")
-        make_directories(wal_dir)
-        log.warning(
-            "--wal-dir has no effect yet, because the log of this member is still in %s: to move it, stop the member, "
-            "and run: mv %s/wal-* %s/",
-            *(data_dir, data_dir, wal_dir),
-        )
         return data_dir
     if _has_log(wal_dir) is exists or recorded == wal_dir == data_dir:
         return wal_dir

@@ -719,7 +719,7 @@ def _read_runs(files: Files, identity: Identity, names: list[str], noted: int) -
     return runs, damage
 
 
-def require_known_format(disk: Disk) -> None:
+def require_known_format(disk: Files) -> None:
     """Raise NewerFormat if a newer version wrote this log. This is called before the process changes any file."""
     log_end.read_log_end(disk)
     for name in _segment_names(disk):

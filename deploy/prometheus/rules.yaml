@@ -77,11 +77,11 @@ groups:
           summary: A node restarts again and again.
           description: *doctor
 
-      # All other kinds, except old_history: it only advises a setting.
+      # All other kinds, except old_history and backup_disk: they only advise a setting.
       - alert: OstrakaWarning
         expr: >
           max by (namespace, job, kind)
-          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|full_disk|mirror|restarts|old_history"}) > 0
+          (ostraka_findings{kind!~"backup_failed|backup_overdue|restore|certificate|space|full_disk|mirror|restarts|old_history|backup_disk"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

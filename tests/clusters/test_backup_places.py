@@ -14,11 +14,6 @@ pytestmark = pytest.mark.medium
 
 
 @pytest.fixture
-def in_virtual_time():
-    """Each cluster has its own virtual time."""
-
-
-@pytest.fixture
 def cluster(tmp_path):
     with virtual_cluster(tmp_path) as running:
         yield running

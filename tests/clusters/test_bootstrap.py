@@ -22,11 +22,6 @@ SLOW_ELECTIONS = "--election-timeout=10000", "--heartbeat-interval=500"
 ENGINES = pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 
 
-@pytest.fixture
-def in_virtual_time():
-    """Each cluster has its own virtual time."""
-
-
 class NewCluster(InspectedCluster):
     """Three initial members, none of which has started."""
 

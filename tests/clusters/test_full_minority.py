@@ -15,11 +15,6 @@ MIB = 1 << 20
 PLENTY = 80 << 30
 
 
-@pytest.fixture(autouse=True)
-def in_virtual_time():
-    """The tests start their own world."""
-
-
 @pytest.fixture
 def cluster(tmp_path):
     with virtual_cluster(tmp_path) as cluster:

@@ -19,11 +19,6 @@ FLAGS = f"--election-timeout={TIMEOUT * 1000}", "--heartbeat-interval=1000"
 
 
 @pytest.fixture
-def in_virtual_time():
-    """Each cluster has its own virtual time."""
-
-
-@pytest.fixture
 def cluster(tmp_path):
     with virtual_cluster(tmp_path) as cluster:
         yield cluster

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ostraka.api.findings import KINDS
+from ostraka.api.finding_kinds import FindingKind, Severity
 
 pytestmark = [pytest.mark.slow, pytest.mark.real("promtool")]
 
@@ -44,10 +44,11 @@ def findings(kind, level, *nodes):
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 def test_each_finding_fires_one_alert(tmp_path):
-    assert ALERTS.keys() <= KINDS.keys()
-    alerts = {kind: [ALERTS.get(kind, "Warning")] for kind in KINDS} | {"old_history": []}  # That is only advice.
-    tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), *alerts[kind]) for kind in KINDS]
-    lasting = KINDS.keys() - {"restarts"}  # Their alerts wait for some minutes.
+    kinds = {kind.value: kind.severity for kind in FindingKind}
+    assert ALERTS.keys() <= kinds.keys()
+    alerts = {kind: [] if kinds[kind] is Severity.ADVICE else [ALERTS.get(kind, "Warning")] for kind in kinds}
+    tests = [case(findings(kind, "warning", ALWAYS, ALWAYS, NEVER), *alerts[kind]) for kind in kinds]
+    lasting = kinds.keys() - {"restarts"}  # Their alerts wait for some minutes.
     tests += [
         case({name: each for kind in lasting for name, each in findings(kind, "warning", NEVER, LATELY).items()}),
         case(findings("restarts", "warning", "0x60 1 0 stale 1 0 0 1 stale 0 0"), "Restarts"),

@@ -13,56 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, Finding, NodeStatus
 from ostraka.model.faults import faulty
-
-KINDS: Final = {
-    "leader": "members have no leader",
-    "down": "a node does not answer",
-    "restarts": "a node restarts again and again",
-    "partition": "running nodes don't reach each other",
-    "alarm": "an alarm is active",
-    "slow_disk": "a disk is slow",
-    "overload": "a node is overloaded",
-    "caller": "one caller takes too much of a node",
-    "lag": "a node lags behind",
-    "backlog": "background work is overdue",
-    "version": "an upgrade is not finished",
-    "settings": "the nodes have different settings, or doubtful ones",
-    "clock": "the clocks differ",
-    "space": "a disk or quota is nearly full",
-    "full_disk": "a node's disk is full",
-    "old_history": "old history takes far more space than the present values",
-    "short_history": "history was compacted early for lack of space",
-    "data_dir": "a node's data is not in its configured directory",
-    "audit_log": "a node's audit log drops lines",
-    "certificate": "a certificate ends soon, has ended, or is used after its revocation",
-    "backup_failed": "the last scheduled backup has failed",
-    "backup_damaged": "a file of the incremental backups is damaged or missing",
-    "backup_retention": "deleting old backups fails, or fewer are kept than the settings ask for",
-    "backup_disk": "scheduled backups are on the disk of a member's data",
-    "backup_writer": "another cluster saves backups to the same location",
-    "backup_branches": "the location of backups has another branch, so a restore needs a choice",
-    "backup_overdue": "a scheduled backup is overdue",
-    "restore": "a restore is incomplete",
-    "auto_restore": "the cluster has gone back to a backup by itself",
-    "waiting": "a node serves no clients yet",
-    "unrestored": "the cluster has begun empty, beside the backups of its lost data",
-    "mirror": "this mirror lags behind, or has stopped",
-    "quorum": "a keyspace or a bucket has no quorum",
-    "lost": "a keyspace has lost too many replicas",
-    "replicas": "replicas are missing",
-    "placement": "replicas can't be placed as they should be",
-    "replacement": "an empty member is not replaced, since its former disk may be needed",
-    "hot_range": "a range gets much more load than the others",
-    "buckets": "the copies of buckets are not in step",
-    "history": "the nodes disagree on the cluster's lineage",
-    "corruption": "the data of replicas differ",
-    "objects": "replicated objects may have wrong values",
-    "faulty": "a member has broken the protocol",
-    "other": "there is a problem",
-}
-"""The kinds of findings. Each has a text without names of keyspaces, keys and files, for users other than root."""
 
 MAX_LAG: Final = 5000  # Unapplied log entries.
 MAX_NAMED_LINKS: Final = 8
@@ -73,10 +26,14 @@ _FOR_LOST_QUORUM: Final = "if their data is lost, keep that of the others, and c
 _FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
 _FOR_DISK: Final = "check its disk; if that is broken, stop the node, and replace it"
 _CONDITIONS: Final = {
-    "slow disk": ("slow_disk", "slow disk: it is much slower than the others, so this node does not lead", _FOR_DISK),
-    "stalled": ("slow_disk", "stalled disk: a write does not end, so this node refuses calls", _FOR_DISK),
+    "slow disk": (
+        FindingKind.SLOW_DISK,
+        "slow disk: it is much slower than the others, so this node does not lead",
+        _FOR_DISK,
+    ),
+    "stalled": (FindingKind.SLOW_DISK, "stalled disk: a write does not end, so this node refuses calls", _FOR_DISK),
     "slow process": (
-        "overload",
+        FindingKind.OVERLOAD,
         "slow process: it waits much longer than the others, so this node does not lead",
         "check its machine for other programs, a CPU limit, swapping and pauses of its disk",
     ),
@@ -99,7 +56,7 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     """All findings, outages first. Equal findings of several nodes are one."""
     heard = {peer for node in nodes if node.health for peer, works in node.health.links.items() if works}
     running = [node for node in nodes if node.health or node.id in heard]
-    waiting = {node.id for node in nodes for finding in node.findings if finding.kind == "waiting"}
+    waiting = {node.id for node in nodes for finding in node.findings if finding.kind == FindingKind.WAITING}
     down = [node for node in nodes if not node.health and node.id not in heard | waiting]
     reported = [finding for node in nodes for finding in node.findings]
     is_pbft = any(node.health and node.health.tolerated_faults for node in nodes)
@@ -118,29 +75,32 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     """The findings that don't depend on the links."""
     healths = [((node.name or node.id,), node.health) for node in nodes if node.health]
     for where, health in healths:
-        yield from [Finding("alarm", *_ALARMS[alarm], outage=True) for alarm in health.alarms if alarm in _ALARMS]
-        degradation = _CONDITIONS.get(health.condition, ("", "", ""))
-        if degradation[0]:
+        yield from [
+            Finding(FindingKind.ALARM, *_ALARMS[alarm], outage=True) for alarm in health.alarms if alarm in _ALARMS
+        ]
+        degradation = _CONDITIONS.get(health.condition)
+        if degradation:
             yield Finding(*degradation, where=where)
-        if health.has_slow_disk and degradation[0] != "slow_disk":
+        degraded = degradation[0] if degradation else None
+        if health.has_slow_disk and degraded != FindingKind.SLOW_DISK:
             what = f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms"
             advice = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
-            yield Finding("slow_disk", what, advice, where=where)
-        if health.is_overloaded and degradation[0] != "overload":
+            yield Finding(FindingKind.SLOW_DISK, what, advice, where=where)
+        if health.is_overloaded and degraded != FindingKind.OVERLOAD:
             advice = "give it its own processor core, or reduce the load"
-            yield Finding("overload", "overload: its event loop is late", advice, where=where)
+            yield Finding(FindingKind.OVERLOAD, "overload: its event loop is late", advice, where=where)
         if health.sample and health.sample.lag > MAX_LAG:
             advice = "reduce the load, or use a faster disk or processor"
-            yield Finding("lag", f"it lags behind by over {MAX_LAG} log entries", advice, where=where)
+            yield Finding(FindingKind.LAG, f"it lags behind by over {MAX_LAG} log entries", advice, where=where)
     versions = sorted({health.version for _, health in healths if health.version})
     if versions[1:]:
-        yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
+        yield Finding(FindingKind.VERSION, f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 
 
 def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool, is_full: bool) -> Finding:
     if not node.name:
         what = "this member has not started yet, or has stopped before it could join"
-        return Finding("down", what, "start it, or remove it" if has_quorum else "start it", where=(node.id,))
+        return Finding(FindingKind.DOWN, what, "start it, or remove it" if has_quorum else "start it", where=(node.id,))
     if is_pbft:
         repair = "run `ostraka member replace`"
     elif node.is_member:
@@ -155,7 +115,7 @@ def _down(node: NodeStatus, is_pbft: bool, has_quorum: bool, is_full: bool) -> F
         advice = f"first make room on its disk, since a full node waits for that; if it does not return, {advice}"
     if has_quorum:  # Otherwise the answering node may be the one that is cut off, and no repair could work.
         advice = f"{advice}; if its disk is lost, {repair}"
-    return Finding("down", "down, or unreachable", advice, where=(node.name,))
+    return Finding(FindingKind.DOWN, "down, or unreachable", advice, where=(node.name,))
 
 
 def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Iterator[Finding]:
@@ -165,9 +125,9 @@ def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Itera
         if len(left) < _quorum(voters, left):  # Then no member can be removed or added.
             advice = f"{advice}; {_FOR_LOST_QUORUM}"
         advice = f"solve this first, since backups and removals of nodes need a quorum: {advice}"
-        yield Finding("leader", f"writes wait: {reason}", advice, outage=True)
+        yield Finding(FindingKind.LEADER, f"writes wait: {reason}", advice, outage=True)
     elif alone := tuple([node.name or node.id for node in running if node.is_member and _lacks_leader(node)]):
-        yield Finding("leader", "it knows no leader, so clients must use other members", advice, where=alone)
+        yield Finding(FindingKind.LEADER, "it knows no leader, so clients must use other members", advice, where=alone)
 
 
 def _lacks_leader(node: NodeStatus) -> bool:
@@ -211,7 +171,7 @@ def _network(running: Sequence[NodeStatus]) -> Iterator[Finding]:
         pairs = sorted({" and ".join(sorted((steady[one], steady[other]))) for one, other in broken})
         more = f"; and {len(pairs) - MAX_NAMED_LINKS} more pairs" if len(pairs) > MAX_NAMED_LINKS else ""
         what = f"partial network partition: there is no link between {'; '.join(pairs[:MAX_NAMED_LINKS])}{more}"
-    yield Finding("partition", what, _FOR_PARTITION)
+    yield Finding(FindingKind.PARTITION, what, _FOR_PARTITION)
 
 
 def _link_works(one: NodeStatus, other: NodeStatus) -> bool | None:

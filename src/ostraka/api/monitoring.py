@@ -6,6 +6,8 @@ from typing import Annotated, Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
+
 NODES: Final = "/ostraka.v1.Monitoring/Nodes"
 EVENTS: Final = "/ostraka.v1.Monitoring/Events"
 SAMPLES: Final = "/ostraka.v1.Monitoring/Samples"
@@ -134,7 +136,7 @@ class Callers(msgspec.Struct, frozen=True):
 class Finding(msgspec.Struct, frozen=True):
     """A problem, and the next step."""
 
-    kind: str  # One of `findings.KINDS`.
+    kind: FindingKind
     what: str
     advice: str
     outage: bool = False  # False: a warning.

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Finding
 from ostraka.text import shell_word
 
@@ -51,4 +52,4 @@ def incomplete_warning(
 
 def waits_for(what: str, advice: str, outage: bool = False) -> Finding:
     """The finding of a node without data. `outage`: no other member serves, either."""
-    return Finding("waiting", f"it has no data, and waits for {what}", advice, outage)
+    return Finding(FindingKind.WAITING, f"it has no data, and waits for {what}", advice, outage)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.ranges.page_cache import PageMemory
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId, Rng
@@ -29,6 +30,7 @@ from ostraka.transport.peers.network import Network
 class Problem(NamedTuple):
     """A state that the operator should change, for `ostraka nodes` and `ostraka doctor`."""
 
+    kind: FindingKind
     what: str
     advice: str
     outage: bool = False

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from ostraka import __version__
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.findings import find
 from ostraka.api.monitoring import Finding
 from ostraka.cli.__main__ import main
@@ -150,7 +151,7 @@ def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.Capt
 
 @pytest.mark.parametrize(("kinds", "code"), [(["backup_disk"], 0), (["backup_disk", "clock"], 1)])
 def test_the_defaults_of_init_are_reported_and_healthy(kinds, code, closed_endpoints, monkeypatch, capsys):
-    found = [Finding(kind, "what", "advice") for kind in kinds]
+    found = [Finding(FindingKind(kind), "what", "advice") for kind in kinds]
     monkeypatch.setattr("ostraka.cli.commands.admin.doctor.diagnose", lambda *arguments: ({}, found))
     assert main(["doctor", "-o", "json", "--endpoints", closed_endpoints[0]]) == code
     shown = json.loads(capsys.readouterr().out)

@@ -10,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from ostraka.api.findings import KINDS, find
+from ostraka.api.finding_kinds import FindingKind
+from ostraka.api.findings import find
 from ostraka.api.monitoring import Load
 from ostraka.cli.__main__ import main
 from ostraka.client.diagnosis import fetch
@@ -58,7 +59,7 @@ class Checked:
     def found(self, after=0, **facts):
         vars(self).update(facts, time=self.time + after)
         self.checks.run(self.time)
-        assert {key.split()[0] for key in self.problems} <= KINDS.keys()
+        assert all(problem.kind == key.split()[0] for key, problem in self.problems.items() if problem)
         return "\n".join(each.what for each in self.problems.values() if each)
 
 
@@ -198,7 +199,7 @@ async def test_all_tools_show_the_same_findings(tmp_path, capsys):
     async with Machines(tmp_path) as machines:
         await (member := machines.new("m", f"--backup-dir={tmp_path}/file/backups", "--await-restore=false")).start()
         node = await machines.join("d", member, "--max-txn-ops=9")
-        node.server.host.report("tear 1", Problem("the keyspace secret is torn", "restore it"))
+        node.server.host.report("tear 1", Problem(FindingKind.HISTORY, "the keyspace secret is torn", "restore it"))
         wanted = {"backup_failed", "settings", "history"}
 
         def is_settled(machine):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.findings import find
 from ostraka.consensus.pbft import PBFT
 from ostraka.database.commands import ReadStatus
@@ -38,7 +39,7 @@ def test_the_report_of_one_member_is_shown_as_its_claim():
     world.start()
     world.run_for(2 * SECOND)
     liar = world.members[3]
-    liar.post(lambda: liar.host.report("history", Problem("all is lost", "stop n1", outage=True)))
+    liar.post(lambda: liar.host.report("history", Problem(FindingKind.HISTORY, "all is lost", "stop n1", outage=True)))
     liar.low_space_until = 100 * SECOND
     world.run_for(4 * SECOND)
     findings = find(node_statuses(world.members[2].server.member, for_root=True))

@@ -18,6 +18,7 @@ from msgspec import UNSET, UnsetType
 from ostraka.admin.backup.empty_cluster import POLL_INTERVAL
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.backup.complete.manifest import SavedDataNodes
 from ostraka.client import Client
 from ostraka.errors import NoSpace
@@ -36,7 +37,7 @@ def saved_data_nodes(client: Client) -> SavedDataNodes | UnsetType:
 
 def is_lost(client: Client) -> bool:
     """True if the cluster waits for a restore. Any other new cluster may be smaller on purpose."""
-    return any(finding.kind == "restore" for finding in _list(client).findings)
+    return any(finding.kind == FindingKind.RESTORE for finding in _list(client).findings)
 
 
 def await_data_nodes(client: Client, saved: int, reporter: Reporter) -> None:

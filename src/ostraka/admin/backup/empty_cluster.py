@@ -15,6 +15,7 @@ import msgspec
 
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import EVENTS, ClusterEvent, Finding
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.api.waiting import CONSENT_LIFETIME, FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, Consent
@@ -100,7 +101,7 @@ def begun_source(client: Client, timeout: float | None = None) -> int:
 
 def restore_findings(client: Client) -> list[Finding]:
     """The findings of a bootstrapped cluster that waits for its restore. Raises OstrakaError."""
-    return [finding for node in list_nodes(client) for finding in node.findings if finding.kind == "restore"]
+    return [finding for node in list_nodes(client) for finding in node.findings if finding.kind == FindingKind.RESTORE]
 
 
 def choose(client: Client, choice: Choice) -> None:

@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Sequence
 
 from ostraka.admin.backup import empty_cluster
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import NEWER_INCOMPLETE, Consent
 from ostraka.cli.backup.progress import TERMINAL
@@ -42,7 +43,7 @@ def restore_newest(options: argparse.Namespace) -> int:
     def review(findings: Sequence[Finding]) -> None:
         nonlocal is_warned
         for finding in findings:
-            if finding.kind == "waiting" and not finding.outage and not options.without:
+            if finding.kind == FindingKind.WAITING and not finding.outage and not options.without:
                 continue  # A member is still silent. It may have the data, so `--without` must not be advised here.
             # The members choose the newest complete backup. If newer ones are incomplete, their advice ends with a
             # warning. Show it before the restore: if one keyspace has been missing from the backups for a week, all

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import SaveObjects
 from ostraka.database.objects.code import ActiveCode
 from ostraka.database.objects.methods import UnknownMethods
@@ -21,6 +22,7 @@ IDLE_BYTES_PER_SECOND: Final = 1 << 10  # The budget for the rest of the checkpo
 MAX_PASSIVE_BYTES = 64 << 20  # A member that can't execute a journal of this size asks for a checkpoint.
 
 _DISAGREEMENT: Final = Problem(
+    FindingKind.OBJECTS,
     "the members can't agree on a checkpoint of the replicated objects, so their journal grows",
     "make the states and results of all methods deterministic; see docs/reference/class-changes.md#if-members-differ",
 )

@@ -15,6 +15,7 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import AdoptObjects
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
@@ -259,7 +260,7 @@ class CodeChange:
         if replayed.executor.has_other_outcome or (agreed | replayed.program.former_values()).intersection(changes):
             return False
         what = f"calls of replicated objects were repeated with another {self._step.named_changes()}"
-        problem = Problem(f"{what}, and no checksum covers the last of them", _UNVERIFIED_ADVICE)
+        problem = Problem(FindingKind.OBJECTS, f"{what}, and no checksum covers the last of them", _UNVERIFIED_ADVICE)
         self._context.host.report("objects unverified", problem)
         return True
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Final
 from weakref import ref
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import CompareObjects, ReportObjects
 from ostraka.embed.deploying.checkpointer import IDLE_BYTES
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT
@@ -37,6 +38,7 @@ _ADVICE: Final = (
 )
 _ROLLBACK_ADVICE: Final = "check the object's state, and see docs/use/embedding.md#rules-for-replicated-classes"
 _OTHER_OUTCOME: Final = Problem(
+    FindingKind.OBJECTS,
     "this member has repeated answered calls of replicated objects with another outcome",
     "that is harmless if a method returns the time, for example. If you have changed a class or a setting, check the "
     "objects' state, and see docs/reference/class-changes.md#repeated-calls",
@@ -84,7 +86,7 @@ class ObjectComparison:
         for name, obj in self._deploys.objects.objects.items():
             if obj.rollback_error:
                 what = f"a failed call of {name} was not rolled back: repeating its past raised {obj.rollback_error}"
-                self._host.report(f"objects rollback {name}", Problem(what, _ROLLBACK_ADVICE))
+                self._host.report(f"objects rollback {name}", Problem(FindingKind.OBJECTS, what, _ROLLBACK_ADVICE))
 
     def _is_due(self) -> bool:
         objects = self._deploys.objects
@@ -146,9 +148,15 @@ class ObjectComparison:
         problem = None
         if len(self._differences) > self._group.max_faulty(len(members.voters)):
             others = ", ".join(sorted(map(self._host.timeline.name, self._differences)))
-            problem = Problem(f"{min(self._differences.values())} has another value here than on {others}", _ADVICE)
+            problem = Problem(
+                FindingKind.OBJECTS,
+                f"{min(self._differences.values())} has another value here than on {others}",
+                _ADVICE,
+            )
         elif isinstance(failure := self._deploys.objects.executor.failure, Diverged):
-            problem = Problem(f"this member passes its calls to the others, since {failure}", _ADVICE)
+            problem = Problem(
+                FindingKind.OBJECTS, f"this member passes its calls to the others, since {failure}", _ADVICE
+            )
         self._host.report("objects", problem)
 
 

@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Instant, NodeId
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
@@ -108,7 +109,7 @@ class Clones:
     def _report(self, peer: NodeId, name: str) -> None:
         self._reported_until[peer] = self._host.clock.now() + REPORT_TIME
         what = f"a clone of {name} was refused: two processes have run with copies of its data directory"
-        self._host.report(f"clone {peer}", Problem(what, _ADVICE))
+        self._host.report(f"clone {peer}", Problem(FindingKind.HISTORY, what, _ADVICE))
         spawn(self._host, self._end_report(peer), key=(self, peer))
 
     def _end_report(self, peer: NodeId) -> Waits[None]:

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.commands import SetForked
 from ostraka.model.ids import SECOND, Duration, Instant, NodeId
@@ -38,6 +39,7 @@ MAX_NAMED: Final = 8  # Maximum number of names in a message.
 _ORPHANED_KEY: Final = b"orphaned"  # A row among the descriptors, so that a restart does not end the suspension.
 _SAVE: Final = "`ostraka recover --save-keyspaces` (docs/reference/copied-disks.md)"
 _ORPHANED: Final = Problem(
+    FindingKind.HISTORY,
     "the members have another lineage than this node, since they were restored, recovered or started empty",
     f"give the members their latest data directories, or stop this node, and save its data with {_SAVE}",
     outage=True,
@@ -182,6 +184,7 @@ class ForeignNodes:
 
 def _fork(names: Iterable[str]) -> Problem:
     return Problem(
+        FindingKind.HISTORY,
         f"the members lack a part of the lineage of {_listed(names)}, as after a start from older copies, so sharded "
         "keyspaces and buckets are not served",
         f"give the members their latest data directories; if these are lost, stop all nodes, and run {_SAVE}; or give "
@@ -192,6 +195,7 @@ def _fork(names: Iterable[str]) -> Problem:
 
 def _superseded(names: Iterable[str]) -> Problem:
     return Problem(
+        FindingKind.HISTORY,
         f"the node at the address of {_listed(names)} was recovered from this cluster, and has taken its place",
         "stop this member, and take it out of all endpoints; to return to this cluster instead, stop the recovered "
         f"one, and start its members on their old data directories, or delete the files `{FILE_PREFIX}*` in those of "
@@ -203,6 +207,7 @@ def _superseded(names: Iterable[str]) -> Problem:
 
 def _replaced(names: Iterable[str]) -> Problem:
     return Problem(
+        FindingKind.HISTORY,
         f"this member has begun another lineage at the place of a member of a running cluster, led by {_listed(names)}",
         "stop it, and give it back its data directory; if that is lost, remove the member there, and add it again with "
         "a new directory (docs/reference/copied-disks.md)",
@@ -212,6 +217,7 @@ def _replaced(names: Iterable[str]) -> Problem:
 
 def _refused(names: Iterable[str]) -> Problem:
     return Problem(
+        FindingKind.HISTORY,
         f"these nodes have another lineage than this cluster, and are refused: {_listed(names)}",
         f"stop them, save the data that you need with {_SAVE}, and add them again with new directories",
     )
@@ -219,6 +225,7 @@ def _refused(names: Iterable[str]) -> Problem:
 
 def _revoked(addresses: Iterable[str]) -> Problem:
     return Problem(
+        FindingKind.CERTIFICATE,
         f"these callers of its peer port have a revoked key, and are refused: {_listed(addresses)}",
         "stop them, since former nodes may still serve clients; block the addresses that are not yours",
     )

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Finding
 from ostraka.buckets.placement import PARTITIONS, Owners
 from ostraka.buckets.placement import Placement as BucketPlacement
@@ -66,44 +67,50 @@ def problems(overview: Overview, unheard: Collection[NodeId] = ()) -> Iterator[F
         return
     if overview.is_cut_off:
         advice = "check their processes and the network; with a quorum, remove lost ones with `ostraka node remove`"
-        yield Finding("placement", "most nodes don't report to the answering member, so no replica is moved", advice)
+        yield Finding(
+            FindingKind.PLACEMENT, "most nodes don't report to the answering member, so no replica is moved", advice
+        )
         return
     lost = [group for group in groups if _lacks_quorum(overview, groups[group])]
     if down := [group for group in lost if _absent(overview, [group])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
-        yield Finding("quorum", f"there is no quorum in {_keyspaces(overview, down)}", advice, outage=True)
+        yield Finding(FindingKind.QUORUM, f"there is no quorum in {_keyspaces(overview, down)}", advice, outage=True)
     if given_up := [
         group for group in lost if group not in down and not overview.nodes.keys() >= {*groups[group].nodes}
     ]:
         what = f"there is no quorum in {_keyspaces(overview, given_up)} without the removed nodes"
-        yield Finding("lost", what, REPLACE_KEYSPACE_ADVICE, outage=True)
+        yield Finding(FindingKind.LOST, what, REPLACE_KEYSPACE_ADVICE, outage=True)
     if weak := [group for group, count in missing_replicas(overview).items() if count and group not in lost]:
         if absent := _absent(overview, weak):
             advice = f"{_CHECK} {absent}; after --repair-after, other machines with room get them"
         else:
             advice = "other machines with room get them: add one if there is none, or lower the keyspace's --replicas"
-        yield Finding("replicas", f"replicas are missing in {_keyspaces(overview, weak)}", advice)
+        yield Finding(FindingKind.REPLICAS, f"replicas are missing in {_keyspaces(overview, weak)}", advice)
     if crowded := [group for group in groups if group not in lost and _depends_on_a_zone(overview, groups[group])]:
         advice = "wait until replicas have moved to the other zones, whose nodes must run and have room"
-        yield Finding("placement", f"the loss of one zone would stop {_keyspaces(overview, crowded)}", advice)
+        yield Finding(FindingKind.PLACEMENT, f"the loss of one zone would stop {_keyspaces(overview, crowded)}", advice)
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if its disk is lost, `ostraka bucket ring --drop {node:x}` restores them"
         state = "has stalled" if node in overview.degraded else "is dead"
-        yield Finding("replicas", f"copies of buckets are missing, since {name} {state}", advice)
+        yield Finding(FindingKind.REPLICAS, f"copies of buckets are missing, since {name} {state}", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
-        yield Finding("placement", what, "start or add a node, free space on a full disk, or delete data or a keyspace")
+        yield Finding(
+            FindingKind.PLACEMENT, what, "start or add a node, free space on a full disk, or delete data or a keyspace"
+        )
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
-        yield Finding("placement", what, "check its disk, and that it reaches the peer URLs of all other nodes")
+        yield Finding(
+            FindingKind.PLACEMENT, what, "check its disk, and that it reaches the peer URLs of all other nodes"
+        )
     gone = [node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member]
     if dead := [node for node in gone if node not in overview.degraded]:
         advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
-        yield Finding("down", f"these data nodes are dead: {overview.names(dead)}", advice)
+        yield Finding(FindingKind.DOWN, f"these data nodes are dead: {overview.names(dead)}", advice)
     if stalled := [node for node in gone if node in overview.degraded]:
         advice = "check their disks and processes; until they recover, an upgrade can't end"
-        yield Finding("down", f"these data nodes have stalled: {overview.names(stalled)}", advice)
+        yield Finding(FindingKind.DOWN, f"these data nodes have stalled: {overview.names(stalled)}", advice)
 
 
 def _refusing_buckets(overview: Overview, unheard: Collection[NodeId]) -> Iterator[Finding]:
@@ -119,7 +126,7 @@ def _refusing_buckets(overview: Overview, unheard: Collection[NodeId]) -> Iterat
             share = f"about {100 * len(refusing) / PARTITIONS:.0f} % of its keys"
             what = f"the bucket {bucket.name} refuses requests for {share}, since too few of their owners answer"
             advice = f"{_CHECK} {overview.names(needed)}; if a disk is lost, run `ostraka bucket ring --drop ID`"
-            yield Finding("quorum", what, advice, outage=True)
+            yield Finding(FindingKind.QUORUM, what, advice, outage=True)
 
 
 def _has_quorums(bucket: Bucket, owners: Owners, alive: set[NodeId]) -> bool:
@@ -139,12 +146,16 @@ def _weak_buckets(overview: Overview) -> Iterator[Finding]:
         update = f"`ostraka bucket update {bucket.name} --replicas"
         if current < min(wanted, members):
             advice = f"run {update} {wanted}`, with higher quorums if reads must see all earlier writes"
-            yield Finding("replicas", f"{what} of {wanted}, since its quorums would not overlap with more", advice)
+            yield Finding(
+                FindingKind.REPLICAS, f"{what} of {wanted}, since its quorums would not overlap with more", advice
+            )
         elif current < wanted and not (is_single and bucket.min_replicas == 1):
-            yield Finding("replicas", f"{what} of {wanted}", f"add machines to the ring, or run {update} {current}`")
+            yield Finding(
+                FindingKind.REPLICAS, f"{what} of {wanted}", f"add machines to the ring, or run {update} {current}`"
+            )
         elif not bucket.wanted_replicas and current < min(DEFAULT_REPLICAS, members):
             advice = f"once all nodes are upgraded, run {update} {DEFAULT_REPLICAS}`, or give {current} to keep it so"
-            yield Finding("replicas", f"{what}, and does not grow with the cluster", advice)
+            yield Finding(FindingKind.REPLICAS, f"{what}, and does not grow with the cluster", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
@@ -178,7 +189,9 @@ def _stranded(overview: Overview) -> Iterator[Finding]:
             damaged = set(overview.alive(nodes)).difference(overview.intact(group, nodes))
             if damaged and 2 * len(damaged) >= len(nodes) and not overview.alive([overview.usage_of(group).leader]):
                 what = f"the keyspace {keyspace.name} has too few replicas to repair the log of"
-                yield Finding("lost", f"{what} {overview.names(damaged)}", REPLACE_KEYSPACE_ADVICE, outage=True)
+                yield Finding(
+                    FindingKind.LOST, f"{what} {overview.names(damaged)}", REPLACE_KEYSPACE_ADVICE, outage=True
+                )
                 break
 
 

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import Keyspace
 from ostraka.database.features import Feature
 from ostraka.errors import NotLeader, OstrakaError, Refused
@@ -63,7 +64,7 @@ class GroupChecks:
 
     def _report(self) -> None:
         is_torn = self.torn_groups and not self._has_ended
-        problem = Problem(self._description(), WAY_OUT, outage=True) if is_torn else None
+        problem = Problem(FindingKind.HISTORY, self._description(), WAY_OUT, outage=True) if is_torn else None
         self._host.report(f"tear {self._keyspace.number}", problem)
 
     def _description(self) -> str:

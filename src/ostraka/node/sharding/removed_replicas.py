@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
 from ostraka.model.placement import log_id
 from ostraka.node.basics.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
@@ -101,4 +102,4 @@ class RemovedReplicas:
         name = self._host.timeline.name(self._host.identity.member)
         what = f"{name} keeps its removed replica of group {group}, since the group {reason}"
         advice = "start the group's nodes with their latest data directories, or save this copy with `ostraka recover`"
-        self._host.report(f"removed {group}", Problem(what, advice))
+        self._host.report(f"removed {group}", Problem(FindingKind.HISTORY, what, advice))

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Index, Instant, NodeId
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore, Problem
@@ -123,4 +124,6 @@ class PullGuard:
 
     def _report(self, reason: str, advice: str) -> None:
         subject = "it" if self._group.id == DEFAULT_GROUP else f"its replica of the group {self._group.id}"
-        self._host.report(f"lag {self._group.id}", Problem(f"{subject} can't catch up: {reason}", advice))
+        self._host.report(
+            f"lag {self._group.id}", Problem(FindingKind.LAG, f"{subject} can't catch up: {reason}", advice)
+        )

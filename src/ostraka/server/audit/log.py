@@ -17,6 +17,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ostraka.api import etcd
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.access.users import Caller
 from ostraka.database.commands import Put
@@ -254,11 +255,15 @@ class AuditLog:
             self._gap = file.dropped, now
         if (error := file.error) is not None:
             advice = "make room for the file of --audit-log, or repair its path; that needs no restart"
-            return Problem(f"its audit log can't be written, so lines are dropped: {error.strerror}", advice)
+            return Problem(
+                FindingKind.AUDIT_LOG, f"its audit log can't be written, so lines are dropped: {error.strerror}", advice
+            )
         if now - self._progress[1] >= HUNG_TIME:
             advice = "check the disk of --audit-log, or the program that reads it"
-            return Problem("its audit log hangs, so lines are dropped once its queue is full", advice)
+            return Problem(
+                FindingKind.AUDIT_LOG, "its audit log hangs, so lines are dropped once its queue is full", advice
+            )
         if file.dropped and now - self._gap[1] < REPORT_TIME:
             advice = 'the lines with the field "dropped" tell their number and time'
-            return Problem("its audit log has lately dropped lines", advice)
+            return Problem(FindingKind.AUDIT_LOG, "its audit log has lately dropped lines", advice)
         return None

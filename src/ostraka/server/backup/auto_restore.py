@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.waiting import (
     FAILED_RESTORE,
     FINISHED_RESTORE,
@@ -34,11 +35,13 @@ RETRY_INTERVAL: Final[Duration] = 10 * SECOND
 _KEY: Final = "restore automatic"
 _WARNING_KEY: Final = "restore incomplete"
 _RESTORING: Final = Problem(
+    FindingKind.RESTORE,
     "this cluster was lost, and serves no client until its backup is restored",
     "keep all members running, and wait",
     outage=True,
 )
 _ASKING: Final = Problem(
+    FindingKind.RESTORE,
     "this cluster was lost, and serves no client until an operator decides",
     "if the old volumes still exist, stop all members, and mount them; "
     f"to go back to the newest backup, run `{RESTORE_COMMAND}`; to begin without data, run `{START_EMPTY_COMMAND}`",
@@ -80,7 +83,8 @@ class AutoRestore:
         member.records.lost_backup = pending.saved_at
         if pending.warning:  # At once, since an operator's command looks for it before it gives its order.
             member.host.report(
-                _WARNING_KEY, Problem("the newest complete backup is not the newest one", pending.warning)
+                _WARNING_KEY,
+                Problem(FindingKind.RESTORE, "the newest complete backup is not the newest one", pending.warning),
             )
 
     def hear_initial_members(self) -> Waits[None]:
@@ -138,7 +142,7 @@ class AutoRestore:
                 f"to begin without data, run `{START_EMPTY_COMMAND}`"
             )
             what = FAILED_RESTORE if is_ordered else "the automatic restore fails"
-            self._failure = Problem(f"{what}: {failure}", advice, outage=True)
+            self._failure = Problem(FindingKind.RESTORE, f"{what}: {failure}", advice, outage=True)
         else:
             if self._warning:  # Without its command, for which it is too late.
                 host.timeline.record("backup", self._warning.partition(INSTEAD)[0], True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.backup.complete.series import ForeignBackups, live_seconds
 from ostraka.database.commands import Series
 from ostraka.model.ids import SECOND, Instant
@@ -40,8 +41,12 @@ class ForeignBackupFindings:
         writer = branches = None
         if live:
             advice = f"give one of the clusters another --backup-dir; then {retire}"
-            writer = Problem(f"another cluster saves backups to {location}: {both}", advice)
+            writer = Problem(FindingKind.BACKUP_WRITER, f"another cluster saves backups to {location}: {both}", advice)
         elif foreign.branches and not foreign.hide_own:
-            branches = Problem(f"a restore from {location} needs a choice, since it has another branch: {both}", retire)
+            branches = Problem(
+                FindingKind.BACKUP_BRANCHES,
+                f"a restore from {location} needs a choice, since it has another branch: {both}",
+                retire,
+            )
         self._host.report("backup_writer", writer)
         self._host.report("backup_branches", branches)

@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.backup.complete.schedule import LACKS_SPACE, PROGRESS_INTERVAL
 from ostraka.backup.complete.series_time import DAY, IDLE_INTERVAL
 from ostraka.database.commands import Series
@@ -51,11 +52,13 @@ assert MIN_STALL_TIME > 2 * PROGRESS_INTERVAL * SECOND, "a late report of progre
 REVIEW_INTERVAL: Final[Duration] = 600 * SECOND  # Time between two checks of the backups by a former saver.
 
 _FAILED: Final = Problem(
+    FindingKind.BACKUP_FAILED,
     "its scheduled backup fails",
     "read the reason in its log; until that is solved, run `ostraka backup save`; without a quorum, "
     "`ostraka snapshot save --stale --keyspace default` still saves that keyspace",
 )
 _SHARES_DISK: Final = Problem(
+    FindingKind.BACKUP_DISK,
     "its scheduled backups are on the disk of its data, so they would be lost with it",
     "give --backup-dir a shared directory, another disk or S3",
 )
@@ -80,7 +83,11 @@ def failure_problem(failure: str, age: float) -> Problem:
     if not missing:
         return _FAILED
     result = "there is no backup of the last day" if age > DAY else "the newest one grows old"
-    return Problem(f"its scheduled backup lacks at least {missing} MiB of space, so {result}", _MAKE_SPACE)
+    return Problem(
+        FindingKind.BACKUP_FAILED,
+        f"its scheduled backup lacks at least {missing} MiB of space, so {result}",
+        _MAKE_SPACE,
+    )
 
 
 class BackupSchedule:
@@ -138,7 +145,7 @@ class BackupSchedule:
             "backup_disk", _SHARES_DISK if self.series.record.shares_disk and own.saved_at >= saved_at else None
         )
         damage = self.series.record.damage if own.saved_at >= saved_at else ""
-        host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
+        host.report("backup_damaged", Problem(FindingKind.BACKUP_DAMAGED, damage, _DAMAGE_ADVICE) if damage else None)
         self._report_retention(is_last_saver=own.saved_at >= saved_at)
         host.report("unrestored", self._unrestored())
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
@@ -168,9 +175,11 @@ class BackupSchedule:
             self._next_review = host.clock.now() + REVIEW_INTERVAL
             spawn(host, self._review(), key="review of backups")
         shortfall = record.shortfall if is_last_saver else self._reviewed_shortfall
-        problem = Problem(shortfall, _SPACE_ADVICE) if shortfall else None
+        problem = Problem(FindingKind.BACKUP_RETENTION, shortfall, _SPACE_ADVICE) if shortfall else None
         if is_last_saver and record.undeleted:
-            problem = Problem(f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS)
+            problem = Problem(
+                FindingKind.BACKUP_RETENTION, f"old backups can't be deleted: {record.undeleted}", _ALLOW_DELETIONS
+            )
         host.report("backup_retention", problem)
 
     def _review(self) -> Waits[None]:
@@ -181,6 +190,7 @@ class BackupSchedule:
         if not self.series.record.unrestored or self._member.group.query(ReadMirror()).epoch:
             return None
         return Problem(
+            FindingKind.UNRESTORED,
             f"this cluster has begun empty, but had data before: its last backup is {self.series.record.unrestored}",
             "run `ostraka backup restore` before clients write, or else in a new cluster; to do without that data, "
             "keep its backups in another place",

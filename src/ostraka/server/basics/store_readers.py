@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
@@ -65,6 +66,7 @@ class StoreReaders:
         if self.backups and held.refusals and held.size > max(free - needed, min_gain):
             names = " and ".join(sorted({backup.name for backup in self.backups.values()}))
             problem = Problem(
+                FindingKind.SPACE,
                 f"most of its free disk space is held by {names}",
                 "a backup is aborted before puts fail; so that it can finish, enlarge the disk, or pause the writers",
             )
@@ -74,6 +76,7 @@ class StoreReaders:
 def _foreign_reader(process: int) -> Problem:
     reader = f"the process {process}" if process else "another process"
     return Problem(
+        FindingKind.SPACE,
         f"{reader} reads its SQLite file in a long transaction, so each write takes more disk space",
         "end that process, such as a `sqlite3` shell; the space then returns automatically",
     )

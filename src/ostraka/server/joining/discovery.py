@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import waits_for
 from ostraka.errors import WrongIdentity
@@ -217,7 +218,7 @@ class EmptyMember:
                 log.warning("%s has got its data, so this member starts from it", directory)
                 return None
         what = f"it waits for a restart: files were written into {directory} after its start"
-        return Finding("waiting", what, "restart this member once they are complete")
+        return Finding(FindingKind.WAITING, what, "restart this member once they are complete")
 
     # Joining.
 

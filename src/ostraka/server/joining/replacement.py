@@ -7,6 +7,7 @@ Evidence: tests/server/joining/test_auto_join.py. Design: docs/decisions/0083.
 
 from __future__ import annotations
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.buckets.ring_changes import drop
 from ostraka.database.cluster.buckets import size_error
 from ostraka.database.commands import ChangeRing, Failure, ListNodes, NodeState, SetNodeState, decode_reply
@@ -52,7 +53,7 @@ def _report_risk(member: Member, old: NodeId) -> Waits[None]:
     while _is_absent(member, old) and (risk := _risk(member, old)):
         name = member.keyspaces.placer.overview().name(old)
         what = f"{name} has started without its data, and is not replaced, since {risk.what}"
-        member.host.report(key, Problem(what, risk.advice))
+        member.host.report(key, Problem(FindingKind.REPLACEMENT, what, risk.advice))
         yield Pause(member.group.engine.settings.election_timeout)
     member.host.report(key, None)
 
@@ -83,6 +84,7 @@ def _risk_to_groups(member: Member, old: NodeId) -> Problem | None:
                 working = staying.intersection(overview.intact(group, voters))
                 if ending.intersection(voters) and 2 * len(working) <= len(voters):
                     return Problem(
+                        FindingKind.REPLACEMENT,
                         f"group {group} of the keyspace {keyspace.name} has no quorum without its former disk",
                         "mount that disk, or start the group's other nodes; if their disks are lost, "
                         f"{REPLACE_KEYSPACE_ADVICE}",
@@ -110,12 +112,14 @@ def _risk_to_buckets(member: Member, old: NodeId) -> Problem | None:
     for bucket in known.buckets:
         if bucket.fewest_copies <= absent:
             return Problem(
+                FindingKind.REPLACEMENT,
                 f"its former disk may have the last copy of a write to the bucket {bucket.name}",
                 f"mount that disk, or, if it is lost, run `ostraka bucket ring --drop {old:x}`",
             )
     for bucket in known.buckets:
         if not ring.before and size_error((bucket,), ring, drop(ring, old)):
             return Problem(
+                FindingKind.REPLACEMENT,
                 f"the bucket {bucket.name} has no quorum without its former disk",
                 f"mount that disk, or, if it is lost, lower the quorums with `ostraka bucket update {bucket.name}`",
             )

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, Final, TypeVar
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases, ReadStatus, ReadSweep
 from ostraka.database.lease import MAX_HEAP_CHECKS
 from ostraka.database.mirror.actions import MirrorState, Phase, ReadMirror
@@ -73,7 +74,7 @@ class BacklogSampler:
         for job in [job for job, backlog in host.backlogs.of.items() if backlog.is_overdue]:
             where = f" in group {job.group} of the keyspace {job.keyspace}" if job.keyspace else ""
             what = f"{WORK[job.kind]}{where} is overdue: it has stopped, or does not keep up with the writes"
-            self._problems[f"backlog {job.kind} {job.group}"] = Problem(what, _ADVICE)
+            self._problems[f"backlog {job.kind} {job.group}"] = Problem(FindingKind.BACKLOG, what, _ADVICE)
         for key in before | self._problems:
             host.report(key, self._problems.get(key))
 

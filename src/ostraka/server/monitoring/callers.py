@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Usage
 from ostraka.database.cluster.caps import Caps, ListCaps
 from ostraka.model.ids import SECOND, Instant
@@ -92,12 +93,15 @@ class CallerSampler:
         capped = {cap[:2] for cap in self._caps}
         if caller := next((usage for usage in failing if (usage.kind, usage.name) in capped), None):
             what = f"the {caller.kind} {_name(caller)} has a cap, and many of its calls fail"
-            yield "caller cap", Problem(what, "slow that program down, or raise the cap with `ostraka cap`")
+            yield (
+                "caller cap",
+                Problem(FindingKind.CALLER, what, "slow that program down, or raise the cap with `ostraka cap`"),
+            )
         caller = next((usage for usage in failing if (usage.kind, usage.name) not in capped), None)
         if caller is not None and caller.time >= MIN_HEAVY_SHARE:
             what = f"the {caller.kind} {_name(caller)} asks for more than a node can do, so many of its calls fail"
             advice = "find its requests with `ostraka top --slow`; let it ask for less, or limit it with `ostraka cap`"
-            yield "caller time", Problem(what, advice)
+            yield "caller time", Problem(FindingKind.CALLER, what, advice)
 
     def _leaking(self, callers: Sequence[Usage]) -> Iterator[tuple[str, Problem]]:
         addresses, limit = [usage for usage in callers if usage.kind == ADDRESS], self._process_stats.max_connections
@@ -105,7 +109,7 @@ class CallerSampler:
             largest = max(addresses, key=lambda usage: usage.connections)
             what = f"its {limit} connections are nearly used up, and the address {_name(largest)} has the most"
             advice = "let programs reuse and close their clients; or give the node more open files and memory"
-            yield "caller connections", Problem(what, advice)
+            yield "caller connections", Problem(FindingKind.CALLER, what, advice)
 
 
 def _is_failing(caller: Usage) -> bool:

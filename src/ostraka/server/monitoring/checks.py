@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.backup.complete.series_time import IDLE_INTERVAL
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
@@ -80,10 +81,15 @@ class Checks:
             advice = f"give --backup-dir another disk; or {advice}"
         threshold = warning_threshold(member, self._process_stats.volume)
         if self._is_low("space disk", member.space.disk_headroom, threshold):
-            yield "space disk", Problem("its disk is nearly full", f"enlarge it, or delete other files; or {advice}")
+            yield (
+                "space disk",
+                Problem(
+                    FindingKind.SPACE, "its disk is nearly full", f"enlarge it, or delete other files; or {advice}"
+                ),
+            )
         elif (size := largest_snapshot(member)) and self._is_low("space snapshot", snapshot_headroom(member), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
-            yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
+            yield "space snapshot", Problem(FindingKind.SPACE, what, f"enlarge it to over twice the data; or {advice}")
 
     def _quota(self) -> Problems:
         member = self._member
@@ -104,7 +110,7 @@ class Checks:
         if 2 * member.buckets.live_size() > member.space.live_size():
             what = "its quota is nearly full, mostly with buckets"
             advice = "raise --quota-backend-bytes; or delete values or buckets, and run `ostraka defrag`"
-        yield "space quota", Problem(what, advice)
+        yield "space quota", Problem(FindingKind.SPACE, what, advice)
 
     def _is_low(self, key: str, headroom: int, needed: float) -> bool:
         return headroom <= needed * (SLACK if key in self._found else 1)
@@ -116,7 +122,7 @@ class Checks:
             if _ends_soon(begin, end, time):
                 what = f"a certificate of {flag} {'expires' if time < end else 'has expired'} on {_date(end)}"
                 advice = "renew it, since new connections fail without it; the node loads the new file by itself"
-                yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
+                yield f"certificate {flag}", Problem(FindingKind.CERTIFICATE, what, advice, outage=time >= end)
         ending = {
             (client.end, client.user)
             for client in self._process_stats.clients()
@@ -125,7 +131,7 @@ class Checks:
         for end, user in sorted(ending)[:MAX_NAMED_CLIENTS]:
             what = f"a certificate of the user {user} {'expires' if time < end else 'has expired'} on {_date(end)}"
             advice = "renew it, as with `ostraka init --renew`, and restart the application"
-            yield f"certificate user {user}", Problem(what, advice)
+            yield f"certificate user {user}", Problem(FindingKind.CERTIFICATE, what, advice)
 
     def _renewals(self) -> Problems:
         for port in self._process_stats.ports:
@@ -133,18 +139,18 @@ class Checks:
             for subject, error in port.load_errors().items():
                 what = f"a changed file can't be used, so the previous {subject} stay in use: {error}"
                 advice = "correct the file now, since the node can't start with it; that needs no restart"
-                yield f"certificate {flag} {subject}", Problem(what, advice)
+                yield f"certificate {flag} {subject}", Problem(FindingKind.CERTIFICATE, what, advice)
             if reason := port.refusal():
                 what = f"the renewed certificate of {flag} is in use, but fails the check of its hosts and CA: {reason}"
                 advice = "issue a valid one from the trusted CA; if all callers accept this one, restart the node"
-                yield f"certificate {flag} refused", Problem(what, advice)
+                yield f"certificate {flag} refused", Problem(FindingKind.CERTIFICATE, what, advice)
 
     def _rotations(self) -> Problems:
         users = {client.user for client in self._process_stats.clients() if self._member.access.is_superseded(client)}
         for user in sorted(users):  # All are named, since the end of a rotation relies on this.
             command = f"ostraka init --finish-rotation {shell_word(user)}"
             advice = f"restart it with the new key, and only then run `{command}`"
-            yield f"certificate old {user}", Problem(old_key_in_use(user), advice)
+            yield f"certificate old {user}", Problem(FindingKind.CERTIFICATE, old_key_in_use(user), advice)
 
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup
@@ -158,7 +164,7 @@ class Checks:
         if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:
             what = f"the scheduled backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             advice = "if `ostraka events` shows progress, wait; else read its log, and run `ostraka backup save`"
-            yield BACKUP_OVERDUE, Problem(what, advice)
+            yield BACKUP_OVERDUE, Problem(FindingKind.BACKUP_OVERDUE, what, advice)
 
     def _mirrors(self, time: float) -> Problems:
         mirrors = closed_mirrors(self._member)
@@ -179,13 +185,29 @@ class Checks:
         advice = "check that `ostraka mirror follow` runs, and read its output"
         if mirror.restores:
             advice = "wait for `ostraka backup restore`; if it has ended, run it again"
-            yield "restore", Problem("the restore of a backup is incomplete", advice, outage=has_stopped)
+            yield (
+                "restore",
+                Problem(FindingKind.RESTORE, "the restore of a backup is incomplete", advice, outage=has_stopped),
+            )
         elif has_stopped:
-            yield "mirror", Problem(f"{subject} has stopped: it gets no changes from its source", advice)
+            yield (
+                "mirror",
+                Problem(FindingKind.MIRROR, f"{subject} has stopped: it gets no changes from its source", advice),
+            )
         elif mirror.phase is Phase.LOADING and mirror.epoch:
-            yield "mirror", Problem(f"{subject} loads a snapshot, so it can't replace its source", "wait for the load")
+            yield (
+                "mirror",
+                Problem(
+                    FindingKind.MIRROR,
+                    f"{subject} loads a snapshot, so it can't replace its source",
+                    "wait for the load",
+                ),
+            )
         elif lag > MAX_MIRROR_LAG:
-            yield "mirror", Problem(f"{subject} lags behind its source by over {MAX_MIRROR_LAG} s", advice)
+            yield (
+                "mirror",
+                Problem(FindingKind.MIRROR, f"{subject} lags behind its source by over {MAX_MIRROR_LAG} s", advice),
+            )
 
     def _buckets(self) -> Problems:
         status = self._member.buckets.status()
@@ -193,13 +215,22 @@ class Checks:
             return
         if status.hints:
             advice = "start the missing members; if a disk is lost, run `ostraka bucket ring --drop ID`"
-            yield "buckets hints", Problem("it keeps writes to buckets for members that it can't reach", advice)
+            yield (
+                "buckets hints",
+                Problem(FindingKind.BUCKETS, "it keeps writes to buckets for members that it can't reach", advice),
+            )
         if status.siblings > MAX_SIBLINGS:
             advice = "let clients read a register before they write it: the new value then replaces all siblings"
-            yield "buckets siblings", Problem(f"a register in a bucket has had over {MAX_SIBLINGS} siblings", advice)
+            yield (
+                "buckets siblings",
+                Problem(FindingKind.BUCKETS, f"a register in a bucket has had over {MAX_SIBLINGS} siblings", advice),
+            )
         if status.repair_lag > MAX_REPAIR_LAG * SECOND:
             what = f"its buckets were last compared with those of all others over {MAX_REPAIR_LAG} s ago"
-            yield "buckets repair", Problem(what, "start the missing members; until then, deleted keys take space")
+            yield (
+                "buckets repair",
+                Problem(FindingKind.BUCKETS, what, "start the missing members; until then, deleted keys take space"),
+            )
 
 
 def _ends_soon(begin: float, end: float, time: float) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from ostraka import __version__
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Event
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.host_core import HostCore, Problem
@@ -23,6 +24,7 @@ STEADY_TIME: Duration = 600 * SECOND  # The time after the last start at which t
 
 _START: Final = re.compile(r".* has started with Ostraka \S+")
 _RESTARTS: Final = Problem(
+    FindingKind.RESTARTS,
     f"it restarts again and again: at least {REPORTED_RESTARTS} times within {WINDOW // 60} minutes",
     "find the cause in `ostraka events`, its log and that of its supervisor, such as a memory limit or a failing "
     "liveness probe",

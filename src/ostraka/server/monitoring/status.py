@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka import __version__
-from ostraka.api.findings import KINDS
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.api.monitoring import Finding, Health, NodeStatus
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState, ReadStatus
@@ -24,9 +24,10 @@ from ostraka.text import printable
 MAX_CLOCK_SKEW: Final = 2  # Seconds.
 MAX_SHOWN_KEY: Final = 100  # Bytes.
 
-_KIND_OF_KEY: Final = dict.fromkeys(("clone", "fork", "removed", "strangers", "suspension", "tear"), "history")
 _FULL_DISK: Final = Finding(
-    "full_disk", "its disk is full", "delete other files on that volume, or enlarge it; the node then catches up"
+    FindingKind.FULL_DISK,
+    "its disk is full",
+    "delete other files on that volume, or enlarge it; the node then catches up",
 )
 
 
@@ -60,29 +61,22 @@ def own_health(member: Member) -> Health:
 
 
 def own_problems(member: Member) -> tuple[Finding, ...]:
-    """The problems of `Host.report`. The first word of a key is the kind."""
-    words = [(key.partition(" ")[0], problem) for key, problem in member.host.problems.items()]
-    return tuple(
-        [
-            Finding(_KIND_OF_KEY.get(word, word), printable(problem.what), printable(problem.advice), problem.outage)
-            for word, problem in words
-        ]
-    )
+    """The problems of `Host.report`."""
+    reported = member.host.problems.values()
+    return tuple([Finding(kind, printable(what), printable(advice), outage) for kind, what, advice, outage in reported])
 
 
 def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
     """The members and then the data nodes, by name. Only root gets the details of findings."""
     nodes = [node for node in member.query(ListNodes()) or () if node.state is not NodeState.REMOVED]
-    findings = [
-        finding if finding.kind in KINDS else replace(finding, kind="other") for finding in _findings(member, nodes)
-    ]
+    findings = list(_findings(member, nodes))
     if (mirror := member.query(ReadMirror())) is not None and mirror.phase in OPEN:  # Reports are some seconds old.
-        findings = [finding for finding in findings if finding.kind != "restore"]
+        findings = [finding for finding in findings if finding.kind != FindingKind.RESTORE]
     elif mirror is not None and mirror.restores:  # Data nodes take the keyspaces that it loads for mirrors.
-        findings = [finding for finding in findings if finding.kind != "mirror"]
+        findings = [finding for finding in findings if finding.kind != FindingKind.MIRROR]
     if not for_root:
         findings = [
-            replace(finding, what=KINDS[finding.kind], advice="log in with the role root for details")
+            replace(finding, what=finding.kind.summary, advice="log in with the role root for details")
             for finding in findings
         ]
     statuses = [
@@ -142,7 +136,9 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
         if load.is_hot:
             key = repr(load.key[:MAX_SHOWN_KEY].decode(errors="replace")) if load.key else "the first key"
             what = f"hot range: in the keyspace {load.keyspace}, the range from {key} gets much more load than others"
-            yield Finding("hot_range", what, "split it and move a part with `ostraka keyspace`, or spread the keys")
+            yield Finding(
+                FindingKind.HOT_RANGE, what, "split it and move a part with `ostraka keyspace`, or spread the keys"
+            )
 
 
 def _placement(member: Member) -> list[Finding]:
@@ -168,7 +164,7 @@ def _automatic_restore(member: Member) -> Iterator[Finding]:
             "if the old volumes still exist, stop the applications, and see docs/reference/restores.md; to accept "
             "the loss, run `ostraka backup acknowledge`"
         )
-        yield Finding("auto_restore", f"--auto-restore has restored {printable(chosen.description)}", advice)
+        yield Finding(FindingKind.AUTO_RESTORE, f"--auto-restore has restored {printable(chosen.description)}", advice)
 
 
 def waiting_finding(member: Member) -> Finding | None:
@@ -180,7 +176,7 @@ def waiting_finding(member: Member) -> Finding | None:
         url for node, url in sorted(host.initial_addresses.items()) if node != member.id and node not in host.connected
     ]
     advice = f"start the members at {', '.join(absent)}, and check their peer URLs" if absent else "wait"
-    return Finding("waiting", member.unready, f"{printable(advice)}; if this lasts, read its log")
+    return Finding(FindingKind.WAITING, member.unready, f"{printable(advice)}; if this lasts, read its log")
 
 
 def _different_settings(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:
@@ -191,7 +187,9 @@ def _different_settings(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[F
     for flag, values in sorted(flags.items()):
         if len(values) > 1:
             shown = "; ".join(f"{value} on {', '.join(sorted(names))}" for value, names in sorted(values.items()))
-            yield Finding("settings", f"--{flag} differs: {shown}", "restart the nodes one by one with the same value")
+            yield Finding(
+                FindingKind.SETTINGS, f"--{flag} differs: {shown}", "restart the nodes one by one with the same value"
+            )
 
 
 def _different_clocks(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:
@@ -200,4 +198,6 @@ def _different_clocks(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Fin
     usual = median_low([offset for _, offset in offsets] or [0])
     if names := tuple([name for name, offset in offsets if abs(offset - usual) > MAX_CLOCK_SKEW]):
         advice = "synchronize all clocks with NTP; logs show wrong times, and in buckets an older write can win"
-        yield Finding("clock", f"its clock differs from the others by over {MAX_CLOCK_SKEW} s", advice, where=names)
+        yield Finding(
+            FindingKind.CLOCK, f"its clock differs from the others by over {MAX_CLOCK_SKEW} s", advice, where=names
+        )

@@ -17,7 +17,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from ostraka import __version__
-from ostraka.api.findings import KINDS, find
+from ostraka.api.finding_kinds import FindingKind
+from ostraka.api.findings import find
 from ostraka.api.services import METHODS
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
@@ -201,7 +202,8 @@ class NodeCollector(Collector):
         by_kind = Counter(
             (finding.kind, levels[finding.outage]) for finding in find(node_statuses(member, for_root=True))
         )
-        counts = [([kind, level], by_kind[kind, level]) for kind in KINDS for level in levels]
+        kinds = [kind for kind in FindingKind if kind is not FindingKind.ENDPOINT]
+        counts = [([kind.value, level], by_kind[kind, level]) for kind in kinds for level in levels]
         yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
         yield _gauge("ostraka_retained_log_bytes", "Log kept for lagging peers.", member.host.log.wal.retained_size())
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.space.disk_headroom)

@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.cluster import repairs
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import BeginRepair, CompareStates, Done, EndRepair, SetAlarm, encode
@@ -154,7 +155,10 @@ class CorruptionCheck:
         key = f"corruption {group.id}"
         if key not in self._host.problems:  # Keep the report of an earlier verdict, which is more specific.
             what = f"{state} differs between its replicas, and too few have answered to tell which one is wrong"
-            self._host.report(key, Problem(what, "reads may be wrong, so start or replace any node that is down"))
+            self._host.report(
+                key,
+                Problem(FindingKind.CORRUPTION, what, "reads may be wrong, so start or replace any node that is down"),
+            )
 
     # Repairs.
 
@@ -167,7 +171,7 @@ class CorruptionCheck:
             if taken is not None and taken.node != own and not (is_late or has_permit):
                 other = host.timeline.name(taken.node)
                 advice = f"this node repairs its table after {other}, which must be started again"
-                host.report(f"corruption {group.id}", Problem(reason, advice))
+                host.report(f"corruption {group.id}", Problem(FindingKind.CORRUPTION, reason, advice))
             elif not self._can_refill() or (is_late and not has_permit):
                 self._wrong.discard(group.id)
                 self._raise_alarm(comparison, own, f"{reason}, and a repair would endanger other data")
@@ -210,7 +214,9 @@ class CorruptionCheck:
     def _raise_alarm(self, comparison: ReplicaComparison, node: int, reason: str) -> None:
         """A restart must not raise a cleared alarm again. The default group knows that only of its own comparisons."""
         default = self._member.group
-        self._host.report(f"corruption {comparison.group.id}", Problem(reason, _ADVICE, outage=True))
+        self._host.report(
+            f"corruption {comparison.group.id}", Problem(FindingKind.CORRUPTION, reason, _ADVICE, outage=True)
+        )
         if comparison.group is default or not comparison.is_replayed:
             check = comparison.index if comparison.group is default else 0
             alarm = SetAlarm(node, AlarmKind.CORRUPT, True, check)

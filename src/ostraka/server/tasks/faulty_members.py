@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.database.commands import ListMembers, ReadStatus
 from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND, Duration, NodeId
@@ -39,7 +40,7 @@ def report_faulty_members(host: Host, group: Group, stored: list[NodeId]) -> Wai
             what = f"{_name(host, culprit)} has broken the protocol, by signing contradictory messages"
             advice = "check the proof with `ostraka evidence`, and swap that member with `ostraka member replace`"
             is_member = culprit in group.meta.members.everyone()
-            host.report(f"faulty {culprit}", Problem(what, advice) if is_member else None)
+            host.report(f"faulty {culprit}", Problem(FindingKind.FAULTY, what, advice) if is_member else None)
             if culprit not in announced:
                 announced.add(culprit)
                 host.timeline.record("member", what, warning=True)
@@ -60,4 +61,4 @@ def _version_problem(host: Host, group: Group) -> Problem | None:
     older = ", ".join([_name(host, voter) for voter in voters if not Feature.CONSENT.is_in(versions.get(voter, 1))])
     version = Feature.CONSENT.version
     what = f"leases and handshakes trust single members until command version {version} is announced by {older}"
-    return Problem(what, "finish the upgrade (docs/operate/upgrades.md)") if older else None
+    return Problem(FindingKind.VERSION, what, "finish the upgrade (docs/operate/upgrades.md)") if older else None

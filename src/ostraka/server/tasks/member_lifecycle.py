@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.backup.restoring.revisions import next_revision
 from ostraka.consensus.quorum import Quorum, phases
 from ostraka.database import error_messages
@@ -351,7 +352,7 @@ class MemberLifecycle:
             version = self._cluster_version()
             what = f"--hold-command-version keeps the cluster at command version {version}, so newer features are off"
             advice = "once you trust this release, restart the members one by one without the flag"
-            self.host.report(HOLDS_VERSION, Problem(what, advice))
+            self.host.report(HOLDS_VERSION, Problem(FindingKind.VERSION, what, advice))
 
     def _register(self, view: MembershipView) -> Waits[None]:
         own = self.host.identity.member

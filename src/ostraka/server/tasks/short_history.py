@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.host_core import Problem
 from ostraka.server.rpc.keyspaces.interface import ServedKeyspace
@@ -13,6 +14,7 @@ from ostraka.server.rpc.member import Member
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events about early compactions.
 
 _PROBLEM: Final = Problem(
+    FindingKind.SHORT_HISTORY,
     "for lack of space, it has compacted the history early, so undo and watches reach back less far than they should",
     "give it more space; an undo of an earlier mistake needs a backup. This finding ends when the missing history "
     "would have expired",

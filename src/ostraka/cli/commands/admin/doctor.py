@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
+from ostraka.api.finding_kinds import Severity
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.exit_codes import DONE, NOT_DONE
 from ostraka.cli.options import command_parser
@@ -14,8 +15,6 @@ from ostraka.cli.printing import print_as
 from ostraka.client import Client
 from ostraka.client.diagnosis import Access, diagnose, fallback_store
 from ostraka.text import printable
-
-ADVISORY: Final = ("backup_disk", "old_history")  # They follow from defaults, and nothing has failed.
 
 
 def doctor(arguments: Sequence[str]) -> int:
@@ -44,7 +43,7 @@ def doctor(arguments: Sequence[str]) -> int:
     lines = [*map(_line, endpoints)]
     for _, _, where, what, advice in rows:
         lines += [f"{where}: {what}", f"    {advice}"]
-    is_healthy = all(finding.kind in ADVISORY for finding in findings)
+    is_healthy = all(finding.kind.severity is Severity.ADVICE for finding in findings)
     if is_healthy:
         lines.append("apart from that, nothing is wrong" if findings else "nothing is wrong")
     document = {"healthy": is_healthy, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from ostraka.api.finding_kinds import FindingKind
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.host_core import HostCore, Problem
@@ -24,5 +25,9 @@ def check_directory(host: HostCore, loop: asyncio.AbstractEventLoop, directory: 
         yield Wait(partial(call_in_thread, loop, partial(require_writable, directory)))
     except NotExecuted as error:
         if "backup_failed" not in host.problems:
-            problem = Problem(f"its --backup-dir can't be used: {error}", "mount it, or let the member write there")
+            problem = Problem(
+                FindingKind.SETTINGS,
+                f"its --backup-dir can't be used: {error}",
+                "mount it, or let the member write there",
+            )
     host.report("settings backup-dir", problem)

@@ -79,6 +79,14 @@ def answer(context: Context, query: Any) -> Any:
             return table.get(RESTORED_KEY) is not None
         case commands.ReadApplication():
             return context.application
+        case commands.ListLeases() | lease.CountLeases() | ReadExpiryReports() | commands.ListDueLeases():
+            return _read_leases(context, query)
+        case _:
+            return _read_catalog(query, table)
+
+
+def _read_leases(context: Context, query: Any) -> Any:
+    match query:
         case commands.ListLeases():
             return commands.LeaseList(context.state.revision, context.leases.by_deadline())
         case lease.CountLeases():
@@ -87,8 +95,6 @@ def answer(context: Context, query: Any) -> Any:
             return context.expiry_reports if context.needs_consent() else None
         case commands.ListDueLeases():
             return _due_leases(context, query)
-        case _:
-            return _read_catalog(query, table)
 
 
 def _read_range(context: Context, query: Range) -> Any:

@@ -80,12 +80,12 @@ def run(arguments: Sequence[str]) -> int:
     from ostraka.cli.serve.check import check_start
     from ostraka.server.process.main import serve
 
-    first_step = partial(check_start, config, settings)
+    joining = None
     if config.join:
         from ostraka.cli.serve.join import join
 
-        return serve(config, warnings, _make_dashboard, partial(join, config, settings), first_step)
-    return serve(config, warnings, _make_dashboard, check=first_step)
+        joining = partial(join, config, settings)
+    return serve(config, warnings, _make_dashboard, joining, partial(check_start, config, settings))
 
 
 def _versions() -> str:

@@ -26,6 +26,7 @@ class Writes:
 
 
 class CountedCalls:
+    has_brief_sessions = False
     timeout = 600.0
 
     def __init__(self):
@@ -60,7 +61,6 @@ class SlowCalls(CountedCalls):
     """The calls to a member that executes this many writes in a second, in order. After `limit`, it is silent."""
 
     timeout = 5.0
-    has_brief_sessions = False
     endpoints = SimpleNamespace(each=[SimpleNamespace(name="member")])
 
     def __init__(self, rate, limit=float("inf")):

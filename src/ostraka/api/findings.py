@@ -62,7 +62,7 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     is_pbft = any(node.health and node.health.tolerated_faults for node in nodes)
     left = [node for node in running if node.votes]
     has_quorum = len(left) >= _quorum(sum(node.votes for node in nodes), left)
-    full = {name for finding in reported if finding.kind == "full_disk" for name in finding.where}
+    full = {name for finding in reported if finding.kind == FindingKind.FULL_DISK for name in finding.where}
     down_findings = [_down(node, is_pbft, has_quorum, node.name in full) for node in down]
     locations: dict[Finding, set[str]] = {}
     for finding in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):

@@ -85,20 +85,20 @@ checkout = Saga("checkout", ttl=TTL, data_type=Purchase)
 
 @checkout.step
 async def reserve(step: Step[Purchase], t: AsyncTransaction) -> int:
-    product = await products.get(step.data.product)
+    product = await products.within(t).get(step.data.product)
     if product is None or product.stock < step.data.quantity:
         raise Impossible("not in stock")
     order = Order(**asdict(step.data), cents=product.cents * step.data.quantity)
-    await products.update(product.name, stock=product.stock - order.quantity)
-    await orders.insert(order)
+    await products.within(t).update(product.name, stock=product.stock - order.quantity)
+    await orders.within(t).insert(order)
     return order.cents
 
 
 @reserve.undo
 async def cancel(step: Step[Purchase], t: AsyncTransaction) -> None:
-    if product := await products.get(step.data.product):
-        await products.update(product.name, stock=product.stock + step.data.quantity)
-    await orders.update(step.data.id, state="cancelled")
+    if product := await products.within(t).get(step.data.product):
+        await products.within(t).update(product.name, stock=product.stock + step.data.quantity)
+    await orders.within(t).update(step.data.id, state="cancelled")
     await mails.put(str(step.data.id), transaction=t)
 
 
@@ -120,15 +120,15 @@ async def refund(step: Step[Purchase]) -> None:
 async def confirm(step: Step[Purchase], t: AsyncTransaction) -> None:
     if not step.events["approval"]:
         raise Impossible("the card was declined")
-    await orders.update(step.data.id, state="paid")
+    await orders.within(t).update(step.data.id, state="paid")
     await mails.put(str(step.data.id), transaction=t)
 
 
 async def write_mail(item: AsyncItem) -> None:
     async with client.transaction() as t:
-        if order := await orders.get(UUID(item.value.decode())):
+        if order := await orders.within(t).get(UUID(item.value.decode())):
             text = f"Dear {order.customer}, your order is {order.state}."
-            await outbox.insert(Mail(uuid4(), order.id, text))
+            await outbox.within(t).insert(Mail(uuid4(), order.id, text))
         await item.done(transaction=t)
 
 

@@ -10,7 +10,6 @@ from ostraka.client.handles import guard_block, guarded_exit
 from ostraka.client.kv import PAGE, AsyncBasicKV, AsyncKV, AsyncScan
 from ostraka.client.operations import BoundTxn, Key
 from ostraka.client.results import KeyValue, TxnResult
-from ostraka.client.scopes import Scope
 from ostraka.client.threads import BlockingWrapper, ExclusiveShare, ThreadShare, blocking, blocking_inline
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.errors import OstrakaError
@@ -104,19 +103,17 @@ class Transaction(BasicKV[AsyncTransaction]):
     def __enter__(self) -> Self:
         guard = guard_block(self, self._wrapped._discard)
         try:
-            self._thread.run(self._wrapped._begin())
+            self._thread.run(self._wrapped.__aenter__())
         except OstrakaError:  # It may be open in another block.
             del guard
             raise
         self._guard = guard
         self._wrapped._span.activate()  # The call has changed only its own context.
-        Scope(self._wrapped, self._wrapped._calls, self._thread).enter_block()
         return self
 
     @guarded_exit
     def __exit__(self, *exception: Any) -> None:
         try:
-            self._wrapped._leave_scope()
             self._thread.run(self._wrapped.__aexit__(*exception))
         finally:
             self._wrapped._discard()

@@ -17,7 +17,6 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.kv import AsyncKV
 from ostraka.client.operations import Key
 from ostraka.client.running_work import RunningWork
-from ostraka.client.scopes import outside_transactions
 from ostraka.client.transactions import AsyncFunction, AsyncTransaction
 from ostraka.client.watch import AsyncWatch
 
@@ -72,8 +71,7 @@ def is_closed(client: LayerClient) -> bool:
 
 def in_background(client: LayerClient, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a task, which is cancelled when the client is closed. Raises NotExecuted if it is already closed."""
-    with outside_transactions():  # The task may call a function of the program.
-        return client._calls.in_background(work)
+    return client._calls.in_background(work)
 
 
 def streams_of(watch: AsyncWatch[Any]) -> int:

@@ -62,8 +62,8 @@ class RowTransaction:
         """Raises NotExecuted if the transaction has ended."""
         self._view._check_open()
 
-    def expect(self, call: Coroutine[Any, Any, Any], is_read: bool) -> None:
-        """Commit only after this call: see `awaited`."""
+    def _expect(self, call: Coroutine[Any, Any, Any], is_read: bool) -> None:
+        """For `awaited_in`."""
         assert isinstance(self._view, AsyncTransaction), "only a program's transaction has its calls"
         self._view._expect(call, is_read)
 

@@ -5,13 +5,14 @@ Follows:  FoundationDB's decorator of the same name: a function that is given a 
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from ostraka.client.connections.calls import Calls
-from ostraka.client.scopes import Scope
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.errors import OstrakaError
 
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result", covariant=True)
 AnyTransaction = TypeVar("AnyTransaction", contravariant=True)
+
+# No context variable: the tasks and threads that a function starts would inherit it.
+_running: Final[set[tuple[Calls, object]]] = set()
 
 
 class Transactional(Protocol[AnyTransaction, Arguments, Result]):
@@ -68,12 +72,49 @@ class TransactionParameter:
         return *args[: self._position], transaction, *args[self._position :]
 
 
+@contextmanager
+def running_function(calls: Calls) -> Iterator[None]:
+    """Note that this task or thread runs a function of this client."""
+    caller = calls, _task_or_thread()
+    is_outermost = caller not in _running
+    try:
+        _running.add(caller)
+        yield
+    finally:
+        if is_outermost:
+            _running.discard(caller)
+
+
+def noting_function(calls: Calls, function: Callable[..., Any]) -> Callable[..., Any]:
+    """A function with `running_function`, in whatever thread it is called, and in the task that awaits its result."""
+
+    async def finish(result: Awaitable[Any]) -> Any:
+        with running_function(calls):
+            return await result
+
+    def call(*args: Any) -> Any:
+        with running_function(calls):
+            result = function(*args)
+        return finish(result) if inspect.isawaitable(result) else result
+
+    return call
+
+
+def is_in_function(calls: Calls) -> bool:
+    """True if this task or thread runs a `transactional` function of this client, or a step with a transaction."""
+    return bool(_running) and (calls, _task_or_thread()) in _running
+
+
+def _task_or_thread() -> object:
+    return (asyncio._get_running_loop() and asyncio.current_task()) or threading.current_thread()
+
+
 async def run_joined(transaction: AsyncTransaction, function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
     """Run a function as a part of a transaction. If it raises, discard its writes."""
     savepoints = transaction._savepoints
     savepoint = savepoints.begin(has_threads=False)
     try:
-        with Scope(transaction, transaction._calls):
+        with running_function(transaction._calls):
             result = await function()
     except BaseException:
         savepoint.has_failed = True
@@ -94,7 +135,7 @@ def run_joined_blocking(transaction: Transaction, function: Callable[[], Any]) -
 
     savepoint = savepoints.begin(has_threads=True)
     try:
-        with Scope(transaction._wrapped, transaction._wrapped._calls, transaction._thread):
+        with running_function(transaction._wrapped._calls):
             result = function()
     except BaseException:
         savepoint.has_failed = True

@@ -31,7 +31,6 @@ from ostraka.client.lease import check_ttl
 from ostraka.client.operations import Key, as_bytes
 from ostraka.client.own_writes import Write, add_to_value
 from ostraka.client.savepoints import Savepoint
-from ostraka.client.scopes import Scope
 from ostraka.client.tracing import NO_SPAN
 from ostraka.client.transaction_view import TransactionView
 from ostraka.client.ttl_leases import write_with_ttls
@@ -82,8 +81,7 @@ _awaited_read: Final = awaited_in(lambda transaction, _: transaction, is_read=Tr
 class AsyncTransaction(TransactionView):
     """A transaction, created by `AsyncClient.transaction`. It reads one snapshot, and its own writes.
 
-    It commits at the end of `async with`. An exception in the block discards it. In the block, calls of the client's
-    collections are a part of it.
+    It commits at the end of `async with`. An exception in the block discards it.
 
     Raises Conflict if another transaction has changed what this one has read: nothing was written, so run it again.
     Raises OutcomeUnknown only if no member could tell the outcome before the client's timeout.
@@ -107,7 +105,6 @@ class AsyncTransaction(TransactionView):
         self._readers: Final[dict[Any, asyncio.Task[Any] | None]] = {}  # The reads among them, and their callers.
         self._layers: Final[dict[str, Layer]] = {}
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
-        self._scopes: Final[list[Scope]] = []  # The first one is that of its block or function.
         self._span = NO_SPAN
         self.revision = 0
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
@@ -121,12 +118,6 @@ class AsyncTransaction(TransactionView):
         self._attempts.first_revision = self._attempts.first_revision or revision
 
     async def __aenter__(self) -> Self:
-        await self._begin()
-        if not self._attempts.is_retried:  # Otherwise it may be a layer's own, which the program's calls must not join.
-            Scope(self, self._calls).enter_block()
-        return self
-
-    async def _begin(self) -> None:
         if self._open is not None:
             raise NotExecuted("a transaction can be used only once: create a new one with transaction()")
         self._open = True
@@ -138,32 +129,21 @@ class AsyncTransaction(TransactionView):
             self._granted = {pair.key: pair for pair in granted.kvs}
         self._span = self._calls.span("Transaction")
         self._span.activate()
+        return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         """Commit, unless the block has raised an exception."""
         try:
-            self._leave_scope()
             await self._leave(kind)
         except BaseException as error:
             kind = type(error)
             raise
         finally:
-            self._end_scopes(has_failed=kind is not None)
             self._span.__exit__(kind)
-
-    def _leave_scope(self) -> None:
-        for scope in self._scopes[:1]:
-            scope.__exit__()
-
-    def _end_scopes(self, has_failed: bool) -> None:
-        for scope in self._scopes:
-            scope.end(has_failed)
 
     def _discard(self) -> None:
         """Refuse further use, in the thread that has left the block. An interrupt may have skipped `__aexit__`."""
         self._open = False
-        self._leave_scope()
-        self._end_scopes(has_failed=True)
         self._span.deactivate()
 
     async def _leave(self, kind: type[BaseException] | None) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -13,13 +12,14 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ostraka.client import AsyncTransaction, Put, Transaction, tracing
+from ostraka.client.awaited import as_coroutine_function
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.layers import calls_of, work_of
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped, is_stopping
-from ostraka.client.scopes import Scope
-from ostraka.client.threads import ThreadShare, unwrap
+from ostraka.client.threads import ThreadShare
+from ostraka.client.transactional import noting_function
 from ostraka.errors import (
     ConfigurationError,
     Interrupted,
@@ -375,10 +375,12 @@ class Run:
         self, name: str, act: Callable[..., Any], step: Step, transaction: AsyncTransaction
     ) -> Any:
         calls = transaction._calls
-        blocking = None if self._thread is None else Transaction(transaction, self._thread)
-        act = _in_scope(act, partial(Scope, transaction, calls, None if blocking is None else unwrap(blocking)[1]))
-        if blocking is None or not is_async(act):
-            return await self._call_function(name, act, step, blocking or transaction)
+        noted = noting_function(calls, act)
+        act = as_coroutine_function(noted) if is_async(act) else noted
+        if self._thread is None:
+            return await self._call_function(name, act, step, transaction)
+        if not is_async(act):
+            return await self._call_function(name, act, step, Transaction(transaction, self._thread))
         transaction._calls = cast(Calls, ForwardedCalls(calls))
         try:
             return await self._call_function(name, act, step, transaction)
@@ -413,24 +415,6 @@ class Run:
         elif step._awaited:
             progress = awaiting(progress, step._awaited, step._wait_timeout)
         return self._prepared(self._with_steps(progress))
-
-
-def _in_scope(act: Callable[..., Any], new_scope: Callable[[], Scope]) -> Callable[..., Any]:
-    """A function with a scope in whatever thread it is called, and in the task that awaits its result."""
-
-    async def finish(result: Awaitable[Any]) -> Any:
-        with new_scope():
-            return await result
-
-    def call(*args: Any) -> Any:
-        with new_scope():
-            result = act(*args)
-        return finish(result) if inspect.isawaitable(result) else result
-
-    async def call_async(*args: Any) -> Any:
-        return await call(*args)
-
-    return call_async if is_async(act) else call
 
 
 def _begun(progress: Progress) -> Progress:

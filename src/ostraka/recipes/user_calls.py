@@ -21,7 +21,6 @@ from ostraka.client.connections.calls import KEEP_ALIVE, Calls
 from ostraka.client.connections.direct import uses_greenlets
 from ostraka.client.lease import RENEWALS_PER_TTL, AsyncLease
 from ostraka.client.running_work import is_stopping
-from ostraka.client.scopes import outside_transactions
 from ostraka.client.threads import STEP_THREAD, LoopThread, has_program_ended
 from ostraka.client.watch import _mark_retrieved
 from ostraka.errors import OstrakaError
@@ -147,7 +146,7 @@ class UserCall:
     async def _await(self, function: Callable[[], Any]) -> Any:
         self._awaiting = asyncio.current_task()
         try:
-            with with_own_signals(), outside_transactions():
+            with with_own_signals():
                 result = None if self._cancelled.is_set() else function()
                 return await result if inspect.isawaitable(result) else result
         except (SystemExit, KeyboardInterrupt) as error:

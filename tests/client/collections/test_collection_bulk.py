@@ -11,7 +11,6 @@ import pytest
 from ostraka.client import AsyncClient, unique
 from ostraka.client.collections.bulk import BATCH_READS
 from ostraka.client.commit_sessions import CommitSessions
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import AlreadyExists, Conflict, OutcomeUnknown, PartlyStored, TooLarge, Unavailable
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -74,8 +73,7 @@ def test_count_agrees_with_scan_and_fetches_no_rows(client):
         own.delete(5)
         own.put_many(seated(18, 24))
         assert counts(own.count) == counts(lambda **selection: len(list(own.scan(**selection))))
-        with outside_transactions():
-            assert (own.count(), guests.count()) == (23, 20)
+        assert (own.count(), guests.count()) == (23, 20)
 
 
 @pytest.mark.parametrize("before", [0, 2])
@@ -84,8 +82,7 @@ def test_a_new_row_conflicts_with_a_count(client, before):
     guests.put_many(seated(before))
     with pytest.raises(Conflict), client.transaction() as t:
         t.put("total", str(guests.within(t).count(index="seat")))
-        with outside_transactions():
-            guests.put(Guest(7, 7))
+        guests.put(Guest(7, 7))
 
 
 def test_reading_an_empty_collection_writes_nothing(client):

@@ -10,7 +10,6 @@ import pytest
 from ostraka.client import AsyncClient, unique
 from ostraka.client.commit_sessions import CommitSessions
 from ostraka.client.connections.calls import Calls
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import (
     AlreadyExists,
     Conflict,
@@ -219,13 +218,12 @@ def test_an_insert_within_a_transaction_waits_for_its_commit(run):
         assert await users.get(10) is None
 
 
-def test_a_function_whose_inner_code_inserts_beside_its_transaction_is_stopped(run):
+def test_a_function_whose_task_inserts_beside_its_transaction_is_stopped(run):
     @run
     async def _(client, users):
         @client.transactional
         async def add_next(t):
-            with outside_transactions():
-                await users.insert(User(await users.within(t).count()))
+            await asyncio.create_task(users.insert(User(await users.within(t).count())))
             await t.put("added", "")
 
         with pytest.raises(SelfConflict):

@@ -20,7 +20,6 @@ import pydantic
 import pytest
 
 from ostraka.client import AsyncClient, unique
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import AlreadyExists, Conflict, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -93,8 +92,7 @@ def test_a_refused_row_leaves_nothing_in_its_transaction(client):
         for row in (Order(1), Order(4, email="a@x")):
             with pytest.raises(AlreadyExists):
                 orders.within(t).insert(row)
-        with outside_transactions():
-            assert ids(orders.within(t).find(customer="ann")) == [1, 2, 3] and orders.get(1) is None
+        assert ids(orders.within(t).find(customer="ann")) == [1, 2, 3] and orders.get(1) is None
     assert ids(orders.find(customer="ann")) == [1, 2, 3] and ids(orders.find(email=None)) == [2, 3]
 
 
@@ -152,8 +150,7 @@ def test_a_program_updates_an_index_that_it_does_not_know(client):
         older.put(OlderOrder(number))
     with pytest.raises(Conflict), client.transaction() as t:
         older.within(t).put(OlderOrder(8))
-        with outside_transactions():
-            assert ids(orders.find(customer="ann")) == [*range(8)]
+        assert ids(orders.find(customer="ann")) == [*range(8)]
     older.put(OlderOrder(9))
     older.delete(0)
     assert ids(orders.find(customer="ann")) == [*range(1, 8), 9]
@@ -605,8 +602,7 @@ def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(clie
     with client.transaction() as t:
         rows = list(orders.within(t).scan())
         assert orders.within(t).get(1) == rows[1]
-        with outside_transactions():
-            older.put(old(id=9))  # This would be a conflict, if the transaction wrote.
+        older.put(old(id=9))  # This would be a conflict, if the transaction wrote.
     assert t.revision == 0 and list(orders.scan(end=9)) == rows
 
 
@@ -647,14 +643,12 @@ def test_rows_that_are_read_together_are_those_of_the_snapshot(client):
         orders.put(Order(number))
     with pytest.raises(Conflict), client.transaction() as t:
         t.put("count", t.get("count") or "0")
-        with outside_transactions():
-            orders.put(Order(1, email="later"))
-            orders.delete(2)
+        orders.put(Order(1, email="later"))
+        orders.delete(2)
         assert orders.within(t).find(customer="ann") == [*map(Order, range(3))]
     with pytest.raises(Conflict), client.transaction() as t:
         t.put("count", str(len(orders.within(t).find(customer="ann"))))
-        with outside_transactions():
-            orders.put(Order(0, email="no entry changes"))
+        orders.put(Order(0, email="no entry changes"))
 
 
 @pytest.mark.medium

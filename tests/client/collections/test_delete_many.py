@@ -11,7 +11,6 @@ import pytest
 from ostraka.client import AsyncClient, unique
 from ostraka.client.collections import bulk
 from ostraka.client.commit_sessions import CommitSessions
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import Conflict, OutcomeUnknown, PartlyDeleted, TooLarge, Unavailable
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -236,8 +235,7 @@ def test_a_batch_that_is_too_large_is_halved(visits, before_commit):
 def test_a_transaction_deletes_all_rows_or_none(client, visits):
     with pytest.raises(Conflict), client.transaction() as t:
         assert visits.within(t).delete_many(index="time", end=95) == 9
-        with outside_transactions():
-            visits.insert(Visit(99, time=5))
+        visits.insert(Visit(99, time=5))
     assert visits.count() == ROWS + 1
     with client.transaction() as t:
         visits.within(t).insert(Visit(100, time=6))

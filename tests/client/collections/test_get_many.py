@@ -8,7 +8,6 @@ import pytest
 
 from ostraka.client import AsyncClient, unique
 from ostraka.client.collections import many_keys
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import AlreadyExists, Conflict, PartlyStored, Refused
 from tests.client.collections.counting import counted_requests
 from tests.client.collections.one_member import client as client
@@ -62,8 +61,7 @@ def test_a_transaction_sees_its_writes_and_depends_on_missing_rows(client):
             assert orders.within(t).get_many([1, 9]) == [Order(1), None]
             orders.within(t).delete(1)
             orders.within(t).insert_many([Order(3)])
-            with outside_transactions():
-                orders.insert(Order(9))
+            orders.insert(Order(9))
             assert orders.within(t).get_many([1, 2, 3, 9]) == [None, Order(2), Order(3), None]
         orders.delete(9)
 

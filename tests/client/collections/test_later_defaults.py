@@ -7,7 +7,6 @@ import pytest
 from ostraka.client import unique
 from ostraka.client.collections import reading
 from ostraka.client.collections.indexes import Indexes
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import Conflict, NoSpace, Refused
 from tests.client.collections.counting import counted_requests
 from tests.client.typed_json.records import record
@@ -239,9 +238,8 @@ def test_an_older_snapshot_does_not_trust_what_a_later_lookup_has_seen(cluster):
     rows, row = deploy(client, "tasks", "rank", rank=(int, 0))
     with pytest.raises(Conflict), client.transaction() as t:
         t.get("snapshot")
-        with outside_transactions():
-            optional.put(optional_row(id=2, user=7, rank=None))
-            assert repeated(client, lambda: rows.find(rank=0)) == ([row(id=1, user=7)], 2)
+        optional.put(optional_row(id=2, user=7, rank=None))
+        assert repeated(client, lambda: rows.find(rank=0)) == ([row(id=1, user=7)], 2)
         assert rows.within(t).find(rank=0) == [row(id=1, user=7)]
 
 

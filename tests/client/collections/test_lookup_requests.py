@@ -9,7 +9,6 @@ import pytest
 from ostraka.api.mapped_ranges import MAX_MAPPING_BYTES
 from ostraka.client import AsyncClient, Client
 from ostraka.client.collections import lookup
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import Conflict, Refused
 from ostraka.server.services.kv import mapping, ranges
 from tests.costs.one_member import simulate
@@ -155,8 +154,7 @@ def test_a_transaction_conflicts_with_a_change_of_a_found_row():
         with pytest.raises(Conflict):
             async with client.transaction() as t:
                 assert await bookings.within(t).find(guest="ann") == ROWS
-                with outside_transactions():
-                    await bookings.put(Booking(3, "ann", "changed"))
+                await bookings.put(Booking(3, "ann", "changed"))
                 await t.put("other", "")
 
 

@@ -12,7 +12,6 @@ import pydantic
 import pytest
 
 from ostraka.client import AsyncClient, Collection, unique
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import AlreadyExists, Conflict
 from tests.client.typed_json.records import KINDS, record
 from tests.virtual.cluster import virtual_cluster
@@ -221,8 +220,7 @@ def test_it_is_part_of_the_program_s_transaction(client):
     tickets.put(Ticket(1))
     with pytest.raises(Conflict), client.transaction() as t:
         assert tickets.within(t).update(1, state="closed") == Ticket(1, "closed")
-        with outside_transactions():
-            assert tickets.delete(1) == Ticket(1)
+        assert tickets.delete(1) == Ticket(1)
     with client.transaction() as t:
         rows = tickets.within(t)
         assert rows.update(1, state="closed") is None

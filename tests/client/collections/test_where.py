@@ -16,7 +16,6 @@ from ostraka.client import AsyncClient, after, at_least, at_most, before, betwee
 from ostraka.client.collections import lookup, scanning, sorting
 from ostraka.client.collections.indexes import Indexes
 from ostraka.client.collections.scanning import Scanner
-from ostraka.client.scopes import outside_transactions
 from ostraka.errors import Conflict, PartlyDeleted, Refused
 from tests.client.both_keyspaces import ON_OSTRAKA
 from tests.client.both_keyspaces import client as client
@@ -401,8 +400,7 @@ def test_a_loop_in_a_transaction_sees_its_own_changes(client, orders):
 def test_a_transaction_conflicts_with_a_row_that_enters_its_selection(client, orders):
     with pytest.raises(Conflict), client.transaction() as t:
         assert orders.within(t).where(state="paid", total=99).count() == 0
-        with outside_transactions():
-            orders.update(1, total=99)
+        orders.update(1, total=99)
         t.put("other", "")
 
 

@@ -9,13 +9,11 @@ from __future__ import annotations
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import wraps
-from typing import Any, Final, Generic, Literal, NoReturn, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Final, Generic, Literal, NoReturn, Self, Unpack, overload
 
-from ostraka.client.awaited import Method, as_coroutine_function
+from ostraka.client.awaited import awaited_in
 from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite, SelectionChange
 from ostraka.client.collections.core import CollectionCore, RowKey
-from ostraka.client.collections.decoding import Projection
 from ostraka.client.collections.drop import drop
 from ostraka.client.collections.entries import Changes
 from ostraka.client.collections.following import AsyncFollower
@@ -33,15 +31,12 @@ from ostraka.client.collections.schema import IndexSchema
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.layers import LayerClient
-from ostraka.client.row_transaction import read_only, rows_in, transact_rows
-from ostraka.client.scopes import Scope, entered, outside_transactions
+from ostraka.client.row_transaction import RowTransaction, read_only, transact_rows
 from ostraka.client.transactions import AsyncTransaction, Result
 from ostraka.client.watch import Bookmark
 from ostraka.errors import AlreadyExists, TooLarge
 from ostraka.values.shapes import get_field
 from ostraka.values.typed_json.rules import ValueRule
-
-Core = TypeVar("Core", CollectionCore[Any], SelectionCore[Any])
 
 
 @dataclass(frozen=True)
@@ -64,39 +59,16 @@ class Page(Generic[Row]):
     cursor: str | None
 
 
-def _joining(method: Method, is_read: bool) -> Method:
-    """A coroutine method that joins the transaction of its caller. That commits only after it: see `awaited`."""
-
-    @wraps(method)
-    async def after_commit(rows: Any, scope: Scope, /, *args: Any, **kwargs: Any) -> Any:
-        await to_loop()
-        await scope.ended.wait()  # After a conflict, the task of the next attempt makes this call, too.
-        return await call(rows, *args, **kwargs)
-
-    @wraps(method)
-    def call(rows: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if entered.get() and (scope := rows._core.scope(writes=not is_read)) is not None:  # noqa: SLF001
-            if scope.open_transaction is None:
-                return after_commit(rows, scope, *args, **kwargs)
-            rows = with_core(rows, rows._core.joined(scope))  # noqa: SLF001
-        coroutine = method(rows, *args, **kwargs)
-        if (t := rows._core.transaction) is not None:  # noqa: SLF001
-            t.expect(coroutine, is_read)
-        return coroutine
-
-    return cast(Method, as_coroutine_function(call))
+def _transaction_of(rows: AsyncCollection[Any] | AsyncSelection[Any], _: object) -> RowTransaction | None:
+    return rows._core.transaction  # noqa: SLF001 - the classes of this module.
 
 
-def _awaited(method: Method) -> Method:
-    return _joining(method, is_read=False)
-
-
-def _awaited_read(method: Method) -> Method:
-    return _joining(method, is_read=True)
+_awaited: Final = awaited_in(_transaction_of)
+_awaited_read: Final = awaited_in(_transaction_of, is_read=True)
 
 
 class AsyncCollection(Generic[Row]):
-    """Rows of one class, created by `AsyncClient.collection`. A call joins the open transaction, or is its own.
+    """Rows of one class, created by `AsyncClient.collection`. Each call is a transaction, except with `within`.
 
     The methods raise the errors of transactions, and ValueError for a row or key that does not fit the class.
     """
@@ -124,10 +96,10 @@ class AsyncCollection(Generic[Row]):
         self._core = CollectionCore(client, self._type, self._indexes)
 
     def within(self, transaction: AsyncTransaction) -> Self:
-        """This collection in a given transaction of the same client, also outside of its block: `orders.within(t)`."""
-        if not rows_in(transaction).belongs_to(self._client):
-            raise ValueError("the transaction belongs to another client than the collection: use one client for both")
-        return with_core(self, self._core.bound_to(transaction))
+        """This collection in a transaction of the same client: `await orders.within(t).put(order)`."""
+        bound = copy.copy(self)
+        bound._core = self._core.within(transaction)  # noqa: SLF001 - an object of this class.
+        return bound
 
     @_awaited_read
     async def get(self, key: RowKey) -> Row | None:
@@ -166,7 +138,7 @@ class AsyncCollection(Generic[Row]):
     async def put_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
         """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
 
-        Raises PartlyStored, which tells how many rows are stored. In a transaction, it raises the errors of `put`.
+        Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         """
         return await self._write_many(rows, BulkWrite(self._core, replaces=True))
 
@@ -174,7 +146,7 @@ class AsyncCollection(Generic[Row]):
     async def insert_many(self, rows: Iterable[Row] | AsyncIterable[Row]) -> int:
         """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
 
-        Raises PartlyStored, whose cause may be AlreadyExists. In a transaction, it raises the errors of `insert`.
+        Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         """
         return await self._write_many(rows, BulkWrite(self._core, replaces=False))
 
@@ -290,7 +262,7 @@ class AsyncCollection(Generic[Row]):
         Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
         A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
         error raises PartlyDeleted, which tells how many rows are deleted.
-        In a transaction, it raises the errors of a transaction.
+        With `within`, it raises the errors of a transaction.
         """
         return await _changed(BulkDelete(Lookup(self._core, self._core.planner.plan_range(selection, deletes=True))))
 
@@ -313,12 +285,14 @@ class AsyncCollection(Generic[Row]):
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
         return await Lookup(self._core, self._core.planner.plan_range(selection)).count()
 
-    def scan(self, **selection: Unpack[RangeKeywords]) -> AsyncIterator[Row]:
+    async def scan(self, **selection: Unpack[RangeKeywords]) -> AsyncIterator[Row]:
         """The rows of a range in order, all at one revision. Iterate with `async for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        return _items_of(self._core, self._core.scope(), lambda core: scanned(core, selection))
+        async for rows in Lookup(self._core, self._core.planner.plan_range(selection)).batches():
+            for row in rows:
+                yield row
 
     @_awaited_read
     async def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
@@ -384,8 +358,7 @@ class AsyncCollection(Generic[Row]):
         A rewrite changes each row once: another call with the same `name` only continues it. `old_class`: the function
         gets rows of this class. `remove`: stored fields to remove. `progress` gets the number of finished rows.
         """
-        with outside_transactions():
-            return await Rewrite(self._core, function, old_class, remove, None).run(name, progress)
+        return await Rewrite(self._core, function, old_class, remove, None).run(name, progress)
 
 
 class AsyncSelection(Generic[Row]):
@@ -411,17 +384,18 @@ class AsyncSelection(Generic[Row]):
         """A text that names the index, the filtered fields, and the fields by which the client sorts."""
         return self._core.lookup().plan.explain()
 
-    def __aiter__(self) -> AsyncIterator[Row]:
+    async def __aiter__(self) -> AsyncIterator[Row]:
         """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
-        return _items_of(self._core, self._core.scope(), lambda core: core.lookup().batches())
+        async for rows in self._core.lookup().batches():
+            for row in rows:
+                yield row
 
     def values(self, *fields: str) -> AsyncIterator[tuple[Any, ...]]:
         """A tuple with these fields for each row: `values("owner", "amount")`. It is faster than building the rows.
 
         Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
         """
-        projection = Projection(self._core.collection.row_type, fields)
-        return _items_of(self._core, self._core.scope(), lambda core: core.values(projection))
+        return _items_of(self._core.values(fields))
 
     @_awaited_read
     async def count(self) -> int:
@@ -443,7 +417,7 @@ class AsyncSelection(Generic[Row]):
         """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
 
         A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
-        are deleted. In a transaction, it raises the errors of a transaction.
+        are deleted. With `within`, it raises the errors of a transaction.
         """
         return await _changed(BulkDelete(self._core.lookup(is_ordered=False)))
 
@@ -454,8 +428,7 @@ class AsyncSelection(Generic[Row]):
         that leaves it meanwhile stays as it is. A later error raises PartlyStored, which tells how many are changed.
         """
         require_function(function)
-        with outside_transactions():
-            return await _changed(BulkRewrite(self._core.lookup(is_ordered=False), function, None))
+        return await _changed(BulkRewrite(self._core.lookup(is_ordered=False), function, None))
 
 
 async def _changed(bulk: SelectionChange[Row]) -> int:
@@ -464,24 +437,10 @@ async def _changed(bulk: SelectionChange[Row]) -> int:
     return bulk.done
 
 
-async def _items_of(
-    core: Core, scope: Scope | None, batches: Callable[[Core], AsyncIterator[list[Result]]]
-) -> AsyncIterator[Result]:
-    """The items of a loop. It joins the scope of the call that has created it, unless it begins after that."""
-    async for batch in batches(core.joined(scope)):
+async def _items_of(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
+    async for batch in batches:
         for item in batch:
             yield item
-
-
-def scanned(core: CollectionCore[Row], selection: RangeKeywords) -> AsyncIterator[list[Row]]:
-    return Lookup(core, core.planner.plan_range(selection)).batches()
-
-
-def with_core(rows: Result, core: CollectionCore[Any] | SelectionCore[Any]) -> Result:
-    """A copy of a collection or selection, with another core."""
-    bound = copy.copy(rows)
-    vars(bound)["_core"] = core
-    return bound
 
 
 def core_of(collection: AsyncCollection[Row]) -> CollectionCore[Row]:

@@ -10,28 +10,17 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Unpack, overload
 
-from ostraka.client.collections.asynchronous import (
-    AsyncCollection,
-    AsyncSelection,
-    Core,
-    Page,
-    core_of,
-    scanned,
-    selection_core_of,
-    with_core,
-)
+from ostraka.client.collections.asynchronous import AsyncCollection, AsyncSelection, Page, core_of, selection_core_of
 from ostraka.client.collections.blocking_watches import Follower, RowWatch, _read
 from ostraka.client.collections.bulk import BulkDelete, BulkRewrite, BulkWrite, SelectionChange
 from ostraka.client.collections.core import RowKey
-from ostraka.client.collections.decoding import Projection
 from ostraka.client.collections.filtering import Wrap
 from ostraka.client.collections.keywords import RangeKeywords
-from ostraka.client.collections.lookup import Lookup, SelectionCore
+from ostraka.client.collections.lookup import Lookup
 from ostraka.client.collections.many_keys import key_list
 from ostraka.client.collections.rewrite import Converter, Rewrite, require_function
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.watches import AsyncRowWatch, RowChange
-from ostraka.client.scopes import Scope, entered, outside_transactions
 from ostraka.client.threads import BlockingWrapper, Result, ThreadShare, blocking, unwrap
 from ostraka.client.watch import Bookmark
 from ostraka.errors import NotExecuted
@@ -125,11 +114,6 @@ def _changed(bulk: SelectionChange[Row], run: _Runner) -> int:
     return bulk.done
 
 
-def _joined(core: Core, thread: ThreadShare, scope: Scope | None) -> tuple[Core, ThreadShare]:
-    """The core and the thread for a call: those of the scope's transaction, if that is open."""
-    return (core, thread) if scope is None else (core.joined(scope), scope.share or thread)
-
-
 class Selection(BlockingWrapper[AsyncSelection[Row]]):
     """Some rows of a collection, created by `where`. It never changes, and each use reads the rows again."""
 
@@ -154,29 +138,21 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
 
     def __iter__(self) -> Iterator[Row]:
         """All rows at one revision. Raises Refused if no index has their order, and they are too many to sort."""
-        return self._items(self._core.scope(), lambda core, wrap: core.lookup(wrap).batches())
+        run, wrap = self._runner()
+        return _rows_of(self._core.lookup(wrap).batches(), self._thread, run)
 
     def values(self, *fields: str) -> Iterator[tuple[Any, ...]]:
         """A tuple with these fields for each row: `values("owner", "amount")`. It is faster than building the rows.
 
         Without `order_by`, it may use another index than a loop over the rows. Raises TypeError or ValueError.
         """
-        projection = Projection(self._core.collection.row_type, fields)
-        return self._items(self._core.scope(), lambda core, wrap: core.values(projection, wrap))
-
-    def _items(
-        self, scope: Scope | None, batches: Callable[[SelectionCore[Row], Wrap | None], AsyncIterator[list[Result]]]
-    ) -> Iterator[Result]:
-        """The items of a loop. It joins the scope of the call that has created it, unless it begins after that."""
-        core, thread = _joined(self._core, self._thread, scope)
-        run, wrap = self._runner(thread)
-        yield from _rows_of(batches(core, wrap), thread, run)
+        run, wrap = self._runner()
+        return _rows_of(self._core.values(fields, wrap), self._thread, run)
 
     def count(self) -> int:
         """The number of rows. They are fetched only if they must be filtered."""
-        core, thread = _joined(self._core, self._thread, self._core.scope())
-        run, wrap = self._runner(thread)
-        return run(core.lookup(wrap, is_ordered=False).count())
+        run, wrap = self._runner()
+        return run(self._core.lookup(wrap, is_ordered=False).count())
 
     def first(self) -> Row | None:
         """The first row, or None."""
@@ -184,19 +160,17 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
 
     def page(self, limit: int, cursor: str | None = None, *, offset: int = 0) -> Page[Row]:
         """At most `limit` rows. `cursor`: continue after the page that had it. `offset`: skip so many rows first."""
-        core, thread = _joined(self._core, self._thread, self._core.scope())
-        run, wrap = self._runner(thread)
-        return Page(*run(core.lookup(wrap).page(limit, cursor, offset)))
+        run, wrap = self._runner()
+        return Page(*run(self._core.lookup(wrap).page(limit, cursor, offset)))
 
     def delete(self) -> int:
         """Delete the rows, in many small transactions. Returns their number. Raises ValueError without a condition.
 
         A row that leaves the selection meanwhile stays. A later error raises PartlyDeleted, which tells how many rows
-        are deleted. In a transaction, it raises the errors of a transaction.
+        are deleted. With `within`, it raises the errors of a transaction.
         """
-        core, thread = _joined(self._core, self._thread, self._core.scope(writes=True))
-        run, wrap = self._runner(thread)
-        return _changed(BulkDelete(core.lookup(wrap, is_ordered=False)), run if wrap else thread.wait)
+        run, wrap = self._runner()
+        return _changed(BulkDelete(self._core.lookup(wrap, is_ordered=False)), run if wrap else self._thread.wait)
 
     def rewrite(self, function: Callable[[Row], Row]) -> int:
         """Replace each row by the function's result, in many small transactions. Returns the number of rows.
@@ -209,19 +183,18 @@ class Selection(BlockingWrapper[AsyncSelection[Row]]):
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
         lookup = self._core.lookup(caller.wrap, is_ordered=False)
-        with outside_transactions():
-            return _changed(BulkRewrite(lookup, awaitable, converter), caller.serve)
+        return _changed(BulkRewrite(lookup, awaitable, converter), caller.serve)
 
-    def _runner(self, thread: ThreadShare) -> tuple[_Runner, Wrap | None]:
+    def _runner(self) -> tuple[_Runner, Wrap | None]:
         """A function that runs a read, and the wrapper that lets it call the program's functions in this thread."""
         if not self._core.query.functions:
-            return partial(_read, thread), None
-        caller = _CallingThread(thread)
+            return partial(_read, self._thread), None
+        caller = _CallingThread(self._thread)
         return caller.serve, caller.wrap
 
 
 class Collection(BlockingWrapper[AsyncCollection[Row]]):
-    """Rows of one class, created by `Client.collection`. A call joins the open transaction, or is its own.
+    """Rows of one class, created by `Client.collection`. Each call is a transaction, except with `within`.
 
     The methods raise the errors of transactions, and ValueError for a row or key that does not fit the class.
     """
@@ -236,72 +209,61 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         return self._wrapped.name
 
     def within(self, transaction: Transaction) -> Collection[Row]:
-        """This collection in a given transaction of the same client, also outside of its block: `orders.within(t)`."""
+        """This collection in a transaction of the same client: `orders.within(t).put(order)`."""
         inner, thread = unwrap(transaction)
         return Collection(self._wrapped.within(inner), thread)
 
-    def _for_call(self, writes: bool = False) -> tuple[AsyncCollection[Row], ThreadShare]:
-        """As `_joined`, for a call of the collection for asyncio."""
-        if not entered.get() or (scope := self._core.scope(writes)) is None:
-            return self._wrapped, self._thread
-        core, thread = _joined(self._core, self._thread, scope)
-        return with_core(self._wrapped, core), thread
-
     def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
-        rows, thread = self._for_call()
-        return _read(thread, rows.get(key))
+        return _read(self._thread, self._wrapped.get(key))
 
     def get_many(self, keys: Iterable[RowKey]) -> list[Row | None]:
         """The rows with these keys, in their order, all at one revision. A missing row is None."""
-        rows, thread = self._for_call()
-        return thread.wait(rows.get_many(key_list(keys)))
+        return self._thread.wait(self._wrapped.get_many(key_list(keys)))
 
     def put(self, row: Row) -> None:
         """Add a row, or replace the one with its key, except for stored fields that the class lacks.
 
         Raises AlreadyExists if another row has its unique values.
         """
+        self._core.refuse_bypass()
         self._core.row_type.load(row)
-        rows, thread = self._for_call(writes=True)
-        _read(thread, rows.put(row))
+        _read(self._thread, self._wrapped.put(row))
 
     def put_many(self, rows: Iterable[Row]) -> int:
         """`put` each row in order, in many small transactions and bounded memory. Returns the number of rows.
 
-        Raises PartlyStored, which tells how many rows are stored. In a transaction, it raises the errors of `put`.
+        Raises PartlyStored, which tells how many rows are stored. With `within`, it raises the errors of `put`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, replaces=True)
+        return self._write_many(rows, BulkWrite(self._core, replaces=True))
 
     def insert_many(self, rows: Iterable[Row]) -> int:
         """`insert` each row in order, as `put_many` stores them. Returns the number of rows.
 
-        Raises PartlyStored, whose cause may be AlreadyExists. In a transaction, it raises the errors of `insert`.
+        Raises PartlyStored, whose cause may be AlreadyExists. With `within`, it raises the errors of `insert`.
         The iterable runs in this thread, so it may block and use the client.
         """
-        return self._write_many(rows, replaces=False)
+        return self._write_many(rows, BulkWrite(self._core, replaces=False))
 
-    def _write_many(self, rows: Iterable[Row], replaces: bool) -> int:
-        core, thread = _joined(self._core, self._thread, self._core.scope(writes=True))
-        bulk = BulkWrite(core, replaces)
+    def _write_many(self, rows: Iterable[Row], bulk: BulkWrite[Row]) -> int:
         source = iter(rows)
         with bulk.reporting():
             try:
                 for row in source:
                     if bulk.add(row):
-                        thread.wait(bulk.flush())
+                        self._thread.wait(bulk.flush())
             except Exception:
-                thread.wait(bulk.flush())  # The rows before the one that has failed.
+                self._thread.wait(bulk.flush())  # The rows before the one that has failed.
                 raise
-            thread.wait(bulk.flush())
+            self._thread.wait(bulk.flush())
         return bulk.done
 
     def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
+        self._core.refuse_bypass()
         self._core.row_type.load(row)
-        rows, thread = self._for_call(writes=True)
-        _read(thread, rows.insert(row))
+        _read(self._thread, self._wrapped.insert(row))
 
     def update(self, key: RowKey, /, **fields: Any) -> Row | None:
         """Change these fields of a row, and return the new row: `update(7, state="paid")`. None: there is no such row.
@@ -309,14 +271,14 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Raises the errors of `put`, and ValueError for an unknown field or another key. If pydantic refuses a value, its
         ValidationError is the `__cause__` of the ValueError.
         """
+        self._core.refuse_bypass()
         self._core.row_type.load(fields)
-        rows, thread = self._for_call(writes=True)
-        return _read(thread, rows.update(key, **fields))
+        return _read(self._thread, self._wrapped.update(key, **fields))
 
     def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
-        rows, thread = self._for_call(writes=True)
-        return _read(thread, rows.delete(key))
+        self._core.refuse_bypass()
+        return _read(self._thread, self._wrapped.delete(key))
 
     def delete_many(self, **selection: Unpack[RangeKeywords]) -> int:
         """Delete the rows of a range, in many small transactions. Returns their number.
@@ -324,11 +286,10 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         Name the fields that you compare: `delete_many(index="time", end=cutoff)`. Otherwise it raises ValueError.
         A bound deletes only values of its own kind, and a row that leaves the selection meanwhile stays. A later
         error raises PartlyDeleted, which tells how many rows are deleted.
-        In a transaction, it raises the errors of a transaction.
+        With `within`, it raises the errors of a transaction.
         """
-        core, thread = _joined(self._core, self._thread, self._core.scope(writes=True))
-        lookup = Lookup(core, core.planner.plan_range(selection, deletes=True))
-        return _changed(BulkDelete(lookup), thread.wait)
+        lookup = Lookup(self._core, self._core.planner.plan_range(selection, deletes=True))
+        return _changed(BulkDelete(lookup), self._thread.wait)
 
     def where(self, /, *conditions: Mapping[str, Any] | Callable[[Row], object], **fields: Any) -> Selection[Row]:
         """The rows that fulfill all conditions: `where(state="paid", total=at_least(100))`. It reads nothing yet.
@@ -343,29 +304,23 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         """The rows that fulfill all conditions, as a list: `find(customer="ann")` is `list(where(customer="ann"))`."""
         if conditions:  # Functions must run in this thread.
             return list(self.where(*conditions, **fields))
-        rows, thread = self._for_call()
-        return _read(thread, rows.find(**fields))
+        return _read(self._thread, self._wrapped.find(**fields))
 
     def count(self, **selection: Unpack[RangeKeywords]) -> int:
         """The number of rows in a range, without fetching them: `count(index="customer", prefix="ann")`."""
-        rows, thread = self._for_call()
-        return _read(thread, rows.count(**selection))
+        return _read(self._thread, self._wrapped.count(**selection))
 
     def scan(self, **selection: Unpack[RangeKeywords]) -> Iterator[Row]:
         """The rows of a range in order, all at one revision. Iterate with `for`.
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
-        return self._scan(self._core.scope(), selection)
-
-    def _scan(self, scope: Scope | None, selection: RangeKeywords) -> Iterator[Row]:
-        core, thread = _joined(self._core, self._thread, scope)
-        yield from _rows_of(scanned(core, selection), thread, partial(_read, thread))
+        lookup = Lookup(self._core, self._core.planner.plan_range(selection))
+        yield from _rows_of(lookup.batches(), self._thread, partial(_read, self._thread))
 
     def page(self, limit: int, cursor: str | None = None, **selection: Unpack[RangeKeywords]) -> Page[Row]:
         """At most `limit` rows of a range. `cursor`: that of the page before, with the same selection."""
-        rows, thread = self._for_call()
-        return _read(thread, rows.page(limit, cursor, **selection))
+        return _read(self._thread, self._wrapped.page(limit, cursor, **selection))
 
     @overload
     def watch(self, *, start_revision: int = 0, bookmarks: Literal[False] = False) -> RowWatch[RowChange[Row]]: ...
@@ -409,8 +364,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
         caller = _CallingThread(self._thread)
         awaitable, converter = caller.for_rewrite(function)
         rewrite = Rewrite(self._core, awaitable, old_class, remove, converter)
-        with outside_transactions():
-            return caller.serve(rewrite.run(name, caller.wrap(progress)))
+        return caller.serve(rewrite.run(name, caller.wrap(progress)))
 
     build_indexes = blocking(AsyncCollection.build_indexes)
     drop = blocking(AsyncCollection.drop)

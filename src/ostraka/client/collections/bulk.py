@@ -111,6 +111,7 @@ class BulkWrite(_Bulk[Row]):
     _error = PartlyStored
 
     def __init__(self, collection: CollectionCore[Row], replaces: bool) -> None:
+        collection.refuse_bypass()
         super().__init__(collection, BATCH_READS)  # The stored rows are usually missing, or like the new ones.
         self._replaces: Final = replaces
         self._max_rows: Final = BATCH_READS // (1 + sum(index.unique for index in self._indexes.declared))
@@ -267,6 +268,7 @@ class BulkDelete(SelectionChange[Row]):
         query = lookup.plan.query
         if not (query.conditions or query.functions):
             raise ValueError("nothing was deleted, since the selection has no condition: to remove all, call drop()")
+        lookup.collection.refuse_bypass()
         super().__init__(lookup, "delete_many has deleted" if query.source else "delete has deleted")
         self._has_warned = False
 

@@ -26,9 +26,9 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.layers import LayerClient, calls_of
 from ostraka.client.row_transaction import RowTransaction, rows_in, transact_rows
-from ostraka.client.scopes import Scope, current_scope, entered
+from ostraka.client.transactional import is_in_function
 from ostraka.client.transactions import AsyncTransaction, Result
-from ostraka.errors import Conflict
+from ostraka.errors import Conflict, Refused
 
 FieldValue = str | int | float | Decimal | date | timedelta | UUID | Enum | None
 RowKey = FieldValue | tuple[FieldValue, ...]
@@ -48,27 +48,28 @@ class CollectionCore(Generic[Row]):
         self._guarded: Final = GuardedWrites(client)
         self._building = asyncio.Lock()
         self.zones: Final = ZoneCheck(client, self.indexes.row_prefix)
-        self.transaction: RowTransaction | None = None  # The program's transaction, in a copy from `bound_to`.
+        self.transaction: RowTransaction | None = None  # The program's transaction, after `within`.
         self.reader = self.reader_in(None)
         forks.register(self)
 
     def _after_fork(self) -> None:
         self._building = asyncio.Lock()
 
-    def bound_to(self, transaction: AsyncTransaction) -> Self:
+    def within(self, transaction: AsyncTransaction) -> Self:
+        t = rows_in(transaction)
+        if not t.belongs_to(self.client):
+            raise ValueError("the transaction belongs to another client than the collection: use one client for both")
         bound = copy.copy(self)
-        bound.transaction = rows_in(transaction)
-        bound.reader = self.reader_in(bound.transaction)
+        bound.transaction, bound.reader = t, self.reader_in(t)
         return bound
 
-    def scope(self, writes: bool = False) -> Scope | None:
-        """The scope whose transaction a call joins, unless it has one. Call it in the program's thread."""
-        return current_scope(self._calls, writes) if entered.get() and self.transaction is None else None
-
-    def joined(self, scope: Scope | None) -> Self:
-        """This collection in the transaction of a scope, if that is open."""
-        transaction = None if scope is None else scope.open_transaction
-        return self if transaction is None else self.bound_to(transaction)
+    def refuse_bypass(self) -> None:
+        """Raise Refused if a write would survive the rollback of its caller. Call it in the program's thread."""
+        if self.transaction is None and is_in_function(self._calls):
+            raise Refused(
+                f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
+                "add .within(t). If it must survive a rollback, make it after the function"
+            )
 
     def reader_in(self, t: RowTransaction | None) -> RowReader[Row]:
         return RowReader(self.client, self.row_type, self.indexes, t)
@@ -88,6 +89,7 @@ class CollectionCore(Generic[Row]):
         if self.transaction is not None:
             await to_loop()
             return await self.change(change, [(key, data)])
+        self.refuse_bypass()
         if guarded := await self._guarded.attempt(change, self.indexes.row_prefix + key, is_new):
             return guarded[0]
 

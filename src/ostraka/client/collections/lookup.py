@@ -5,7 +5,7 @@ Evidence: tests/client/collections/test_where.py, tests/client/collections/test_
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -17,7 +17,6 @@ from ostraka.client.collections.planner import Plan, Query
 from ostraka.client.collections.row_types import Row
 from ostraka.client.collections.scanning import Found, Scanner
 from ostraka.client.collections.sorting import TooManyToSort, sorted_rows
-from ostraka.client.scopes import Scope
 
 READ_ROWS: Final = 100  # Rows that are read at a time.
 READ_ENTRIES: Final = 1000  # Entries that are read at a time, if their rows are not needed.
@@ -34,14 +33,6 @@ class SelectionCore(Generic[Row]):
         self.query: Final = query
         self._plan: Plan | None = None  # It is kept, since the work for a `one_of` would be repeated for each page.
 
-    def scope(self, writes: bool = False) -> Scope | None:
-        return self.collection.scope(writes)
-
-    def joined(self, scope: Scope | None) -> SelectionCore[Row]:
-        """This selection in the transaction of a scope, if that is open."""
-        collection = self.collection.joined(scope)
-        return self if collection is self.collection else SelectionCore(collection, self.query)
-
     def lookup(self, wrap: Wrap | None = None, is_ordered: bool = True) -> Lookup[Row]:
         planner = self.collection.planner
         if not is_ordered:
@@ -49,7 +40,8 @@ class SelectionCore(Generic[Row]):
         self._plan = self._plan or planner.plan(self.query)
         return Lookup(self.collection, self._plan, wrap)
 
-    def values(self, projection: Projection, wrap: Wrap | None = None) -> AsyncIterator[list[tuple[Any, ...]]]:
+    def values(self, fields: Sequence[str], wrap: Wrap | None = None) -> AsyncIterator[list[tuple[Any, ...]]]:
+        projection = Projection(self.collection.row_type, fields)
         wanted = projection.indexable if self.transaction is None else ()
         return Lookup(self.collection, self.collection.planner.plan(self.query, wanted=wanted), wrap).values(projection)
 

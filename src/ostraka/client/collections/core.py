@@ -68,7 +68,8 @@ class CollectionCore(Generic[Row]):
         if self.transaction is None and is_in_function(self._calls):
             raise Refused(
                 f"{self.name} was not changed, since this write bypasses the transaction of its function or step: "
-                "add .within(t). If it must survive a rollback, make it after the function"
+                "add .within(t) to it, and to each read there, or concurrent changes are lost. If the write must "
+                "survive a rollback, make it after the function"
             )
 
     def reader_in(self, t: RowTransaction | None) -> RowReader[Row]:

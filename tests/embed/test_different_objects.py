@@ -149,4 +149,6 @@ def test_an_argument_that_expires_on_its_way_stops_no_member(start):
     service.send(1, "show", Ticket())
     OUTSIDE.is_late = True
     check_keys(service)
+    # A member that loads its objects again executes the calls before that one.
+    assert service.run_until(lambda: len({each.group.applied for each in service.members.values()}) == 1, SECOND)
     assert not service.executing()

@@ -1,9 +1,8 @@
-"""Measures the failover of each engine, and of etcd, after the leader is killed or falls silent.
+"""Measures the failover of each engine, and of etcd, after `kill -9` of the leader.
 
-The members have etcd's default timeouts, and one client sends the next put after each reply. The leader fails
-repeatedly. After `kill -9`, its port is closed, which the others can notice at once. After `kill -STOP`, its
-connections stay open and nothing answers, as when its machine loses power. Each fault has a table. The results are the
-time until another node leads, and the time until a put is answered that began after the fault.
+The members have etcd's default timeouts, and one client sends the next put after each reply. The leader is killed
+repeatedly. Its port is then closed, which the others can notice at once; the benchmark `outage` has a silent leader.
+The results are the time until another node leads, and the time until a put is answered that began after the kill.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from __future__ import annotations
 import statistics
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -26,9 +25,6 @@ from ostraka.harness.cluster import MemberProcess
 
 ELECTION_TIMEOUT = 1.0  # Seconds: the default of `--election-timeout`.
 LEASE = ("--leader-lease", "1000")  # The maximal length.
-
-Fault = Callable[[MemberProcess], None]
-FAULTS: dict[str, Fault] = {"kill -9": MemberProcess.kill, "kill -STOP": lambda node: node.set_paused(True)}
 
 
 class Failover(NamedTuple):
@@ -71,12 +67,12 @@ def leader_of(clients: dict[MemberProcess, Client], after: int = -1) -> tuple[Me
     return None
 
 
-def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Writer, fault: Fault) -> Failover:
-    """Make the leader fail, and restart it after a new one serves."""
+def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Writer) -> Failover:
+    """Kill the leader, and restart it after a new one serves."""
     leader, term = until(lambda: leader_of(clients))
     others = {node: client for node, client in clients.items() if node is not leader}
     failed = time.monotonic()
-    fault(leader)
+    leader.kill()
     ended = time.monotonic()
     until(lambda: leader_of(others, term))
     elected = time.monotonic() - failed
@@ -85,14 +81,13 @@ def fail_over(cluster: Cluster, clients: dict[MemberProcess, Client], writer: Wr
     progress(
         f"  {leader.name} failed: another leads after {failover.elected:.2f} s, serves after {failover.served:.2f} s"
     )
-    leader.kill()  # A paused process still exists.
     cluster.launch(leader)
     cluster.await_ready()
     return failover
 
 
-def elections(kills: int, system: System, fault: Fault) -> list[Failover]:
-    """Make the leader fail `kills` times."""
+def elections(kills: int, system: System) -> list[Failover]:
+    """Kill the leader `kills` times."""
     failovers: list[Failover] = []
     with Cluster(system, size_of(system.consensus, NODES)) as cluster:
         clients = {node: Client([node.endpoint], timeout=0.5) for node in cluster.nodes}
@@ -100,7 +95,7 @@ def elections(kills: int, system: System, fault: Fault) -> list[Failover]:
         writer.start()
         for _ in range(kills):
             time.sleep(2 * ELECTION_TIMEOUT)
-            failovers.append(fail_over(cluster, clients, writer, fault))
+            failovers.append(fail_over(cluster, clients, writer))
         writer.stopping = True
         writer.join(10)
         for client in clients.values():
@@ -108,15 +103,15 @@ def elections(kills: int, system: System, fault: Fault) -> list[Failover]:
     return failovers
 
 
-def elections_table(kills: int, systems: Mapping[str, System], fault_name: str) -> str:
+def elections_table(kills: int, systems: Mapping[str, System]) -> str:
     lines = [
-        f"| seconds after `{fault_name}` of the leader, {kills} times | another leads: median / worst "
+        f"| seconds after `kill -9` of the leader, {kills} times | another leads: median / worst "
         "| the next write: median / worst |",
         "|---|---:|---:|",
     ]
     for name, system in systems.items():
-        progress(f"elections after {fault_name}, {name}")
-        failovers = elections(kills, system, FAULTS[fault_name])
+        progress(f"elections, {name}")
+        failovers = elections(kills, system)
         columns = [f"{statistics.median(times):.3f} / {max(times):.3f}" for times in zip(*failovers, strict=True)]
         lines.append(f"| {name} | {columns[0]} | {columns[1]} |")
     return "\n".join(lines)
@@ -130,4 +125,4 @@ def main() -> None:
     systems = {name: replace(ostraka, consensus=name) for name in ENGINES}
     systems["raft, lease of 1 s"] = replace(ostraka, command=(*ostraka.command, *LEASE))
     systems[f"etcd {peer.version}"] = peer
-    print("\n\n".join(elections_table(options.kills, systems, fault_name) for fault_name in FAULTS))
+    print(elections_table(options.kills, systems))

@@ -116,6 +116,9 @@ def check_abandoned_puts(cluster, node, keyspace="", prefix=b"", value=b"", **op
     calls = [Call(cluster, node, PUT, keyspace, way, key=prefix + way.encode(), value=value, **options) for way in WAYS]
     patient = Call(cluster, node, PUT, keyspace, key=prefix + b"patient", value=value)
     cluster.run_for(TIMEOUT + 20 * MILLISECOND)
+    # Unlike TCP, the simulator can deliver a heartbeat before it reports the link. A put sent then would count as lost.
+    cluster.network.heal([(node, other) for other in cluster.nodes])
+    cluster.run_for(10 * MILLISECOND)
     cluster.reunite()
     assert patient.reply() and cluster.keys(keyspace) == [prefix + b"patient"]
     assert isinstance(calls[0].error(), NotExecuted)

@@ -73,7 +73,7 @@ def test_a_full_database_refuses_puts_and_takes_deletions(tmp_path):
 
 @pytest.mark.parametrize("keyspace", ["default", "orders"])
 def test_many_commands_evict_no_session_of_another_client(tmp_path, keyspace, monkeypatch):
-    monkeypatch.setattr(sessions.Sessions.__init__, "__defaults__", (3,))
+    monkeypatch.setattr(sessions.Sessions.__init__, "__defaults__", (3, None))
     monkeypatch.setattr(sessions, "MAX_BRIEF_SESSIONS", 2)
     with virtual_cluster(tmp_path) as cluster:
         [member] = cluster.found(1)

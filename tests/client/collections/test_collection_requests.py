@@ -91,7 +91,8 @@ def test_the_requests_of_each_call(run, requests_of):
         assert len(await requests_of(users.count(index="city"))) <= 2
         assert await requests_of(users.put_many(User(n, city="Bonn") for n in range(20, 220))) == 4 * READ_AND_COMMIT
         deleting = await requests_of(users.delete_many(index="city", prefix="Bonn"))
-        assert deleting == ["Range", *2 * ["Range", *READ_AND_COMMIT]]  # The first one reads the schema.
+        # The first request reads the schema. The first step reads a few rows first, to learn their size.
+        assert deleting == ["Range", "Range", "Txn", *READ_AND_COMMIT, "Range", *READ_AND_COMMIT]
         assert await users.count() == await users.count(index="email") == await users.count(index="city") == 11
 
 

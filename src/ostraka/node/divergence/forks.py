@@ -30,7 +30,7 @@ MAX_ERAS: Final = 32
 
 WAY_OUT: Final = (
     "stop the nodes, and give them their newest disks again; or else save the data of the side without a quorum with "
-    "`ostraka recover`, remove its nodes, and add new ones (see docs/reference/copied-disks.md)"
+    "`ostraka recover`, but remove its nodes first; then add new ones (see docs/reference/copied-disks.md)"
 )
 
 _encode: Final = msgspec.msgpack.Encoder().encode

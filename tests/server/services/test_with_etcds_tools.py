@@ -250,7 +250,7 @@ def test_errors_at_the_start_name_the_cause(ours, theirs, flags, tmp_path):
     assert code == 1 and "names nobody but this member" in text
     code, text = ends(*flags(theirs.log.parent / "data"))
     assert code == 1 and "holds the data of an etcd" in text
-    code, text = ends(*flags(ours.log.parent / "data"))
+    code, text = ends(*flags(ours.log.parent / "data"), "--name", "n1")  # Another name would be refused earlier.
     assert code == 1 and "in use by process" in text
     code, text = ends(*flags(), prefix=(sys.executable, "-O", "-m", "ostraka.cli", "serve"))
     assert code == 2 and "run it without -O" in text
